@@ -42,7 +42,7 @@ pub(crate) const CONFIG_NAME: &str = "updraft.toml";
 
 /// The environment variable in which `updraft launch` passes the node the directory in which the node itself is
 /// installed.
-pub(crate) const LAUNCHED_FROM: &str = "UPDRAFT_LAUNCHED_FROM";
+pub(crate) const INSTALL_DIR_ENV: &str = "UPDRAFT_LAUNCHED_FROM";
 
 /// The default port on which nodes accept peers, for both TCP and UDP (QUIC).
 const DEFAULT_PORT: u16 = 4880;
@@ -216,7 +216,7 @@ fn merge(data_dir: PathBuf, file: ConfigLayer, flags: ConfigLayer) -> Result<Eff
     check::check(&config).map_err(ConfigError::Conflict)?;
     let is_set =
         |key: &str| values.iter().any(|setting| setting.key == key && setting.source != SettingSource::Default);
-    warnings.extend(check::without_effect(&config, &is_set));
+    warnings.extend(check::no_effect_warnings(&config, &is_set));
     warnings.extend(config.subscriptions.iter().filter_map(activation_warning));
     warnings.extend(serve_warning(&config));
     Ok(EffectiveConfig { config, file: None, values, warnings })
@@ -288,7 +288,7 @@ fn resolve(
         notify: pick!(notify, Vec::new()),
         subscriptions: pick!(subscriptions, Vec::new()),
         assigned: pick!(assigned),
-        launched_from: std::env::var_os(LAUNCHED_FROM).map(PathBuf::from),
+        launched_from: std::env::var_os(INSTALL_DIR_ENV).map(PathBuf::from),
     })
 }
 

@@ -24,7 +24,7 @@ use crate::engine::publish::draft::is_online;
 use crate::platform::{self, local};
 use crate::publisher::keys::{KeyEntry, KeyStore};
 use crate::runtime::api::{trust, views};
-use crate::runtime::publishing::ceremony::missing_keys;
+use crate::runtime::publishing::ceremony::missing_key_warnings;
 use crate::runtime::startup::inspect;
 use crate::runtime::startup::open::wall_clock;
 
@@ -122,26 +122,26 @@ type CheckFn = fn(&NodeFacts<'_>, &mut FindingList);
 
 const CHECKS: [(&str, CheckFn); 25] = [
     ("config", configuration),
-    ("limits", machine::limits),
-    ("units", machine::units),
-    ("install", machine::install_directories),
-    ("updates", machine::updates),
+    ("limits", machine::check_limits),
+    ("units", machine::check_units),
+    ("install", machine::check_install_dirs),
+    ("updates", machine::check_updates),
     ("control", control_socket),
     ("second_seed", second_seed),
     ("membership", membership),
     ("map_port", machine::map_port),
-    ("reachability", machine::reachability),
+    ("reachability", machine::check_reachability),
     ("repository", repository),
     ("expiry", |facts, found| facts.with_repository(|trusted| check_expiry(&facts.keys, trusted, facts.now, found))),
-    ("offline_keys", |facts, found| facts.with_repository(|trusted| offline_keys(&facts.keys, trusted, found))),
+    ("offline_keys", |facts, found| facts.with_repository(|trusted| check_offline_keys(&facts.keys, trusted, found))),
     ("root_threshold", root_threshold),
     ("equivocation", equivocations),
     ("modes", machine::modes),
-    ("owners", machine::owners),
+    ("owners", machine::check_owners),
     ("keys", unlisted_keys),
     ("online_keys", online_keys),
     ("signing", signing),
-    ("notify", machine::notify),
+    ("notify", machine::check_alarms),
     ("sizes", sizes),
     ("disk", machine::disk),
     ("clock", clock),
@@ -310,7 +310,7 @@ pub(crate) fn check_expiry(keys: &KeyStore, trusted: &TrustedMetadata, now: UtcT
 }
 
 /// Checks for keys that should be kept offline, but are still stored on this machine beside the online keys.
-pub(crate) fn offline_keys(keys: &KeyStore, trusted: &TrustedMetadata, found: &mut FindingList) {
+pub(crate) fn check_offline_keys(keys: &KeyStore, trusted: &TrustedMetadata, found: &mut FindingList) {
     match keys.local_offline_keys(trusted) {
         Err(error) => {
             found.problem(format!("the keys cannot be listed: {error}"), "check the directory's owner and mode");
@@ -359,7 +359,7 @@ fn unlisted_keys(facts: &NodeFacts<'_>, found: &mut FindingList) {
 
 fn online_keys(facts: &NodeFacts<'_>, found: &mut FindingList) {
     let Some(view) = facts.view.as_ref().filter(|_| facts.is_seed()) else { return };
-    let mut wrong = missing_keys(&facts.keys, &view.trusted);
+    let mut wrong = missing_key_warnings(&facts.keys, &view.trusted);
     wrong.extend(facts.keys.check_online(&view.trusted).err().map(|error| error.to_string()));
     if wrong.is_empty() {
         found.ok("the seed has the keys that it needs to sign by itself");

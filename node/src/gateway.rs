@@ -227,7 +227,7 @@ pub enum GatewayError {
 
 pub(crate) type SharedRepository = Arc<dyn ServedRepository>;
 
-/// The source address of a request. [`throttle::LOCAL_COMMAND`] if the request comes from an `updraft` command on this
+/// The source address of a request. [`throttle::LOCAL_COMMAND_IP`] if the request comes from an `updraft` command on this
 /// machine.
 #[derive(Debug, Clone, Copy)]
 struct ClientAddr(IpAddr);
@@ -272,7 +272,7 @@ async fn accept_later(address: SocketAddr, routes: Router, shutdown: Cancellatio
 /// Builds a router that serves only the repository's files, for `updraft` commands on this machine that copy the
 /// repository.
 pub(crate) fn local_router(repository: SharedRepository) -> Router {
-    mirrored_routes().fallback(fallback).with_state(repository).layer(Extension(ClientAddr(throttle::LOCAL_COMMAND)))
+    mirrored_routes().fallback(fallback).with_state(repository).layer(Extension(ClientAddr(throttle::LOCAL_COMMAND_IP)))
 }
 
 /// Builds the routes for the files that a web seed holds: metadata, targets and encrypted targets.

@@ -394,7 +394,7 @@ pub(crate) fn add_product(
 
 /// Signs the next metadata set, with guest access on or off. If `admits` is true, everybody may fetch without a ticket;
 /// otherwise only members may.
-pub(crate) fn admit_guests(
+pub(crate) fn set_guest_access(
     admits: bool,
     view: &CatalogView,
     keys: &KeyStore,

@@ -252,7 +252,7 @@ impl Runtime {
 
     /// Passes the bytes sent over HTTP to the engine, and gives the HTTP server its share of the upload limit.
     async fn share_uplink(&mut self) {
-        let sent = self.http_backend.throttle().take_unreported();
+        let sent = self.http_backend.throttle().take_limited_bytes();
         self.input(Input::SentOverHttp(sent)).await;
         self.http_backend.throttle().set_limit(self.engine.http_limit());
     }

@@ -314,7 +314,7 @@ impl Engine {
             Input::Restore(saved) => self.restore_saved(*saved, now),
             Input::Stopping => self.save_fleet(),
             Input::SentOverHttp(bytes) => self.sent_over_http(bytes, now),
-            Input::NoSpace { bytes } => self.evict_copies(bytes),
+            Input::NoSpace { bytes } => self.evict_cached(bytes),
             Input::ArtifactPacked(artifact) => self.keep_fresh(&artifact, now),
             Input::ArtifactAdded(manifest) => self.add_artifact(&manifest, now),
             Input::ArtifactSuspect { artifact, reason } => self.check_artifact(artifact, &reason, now),
@@ -325,7 +325,7 @@ impl Engine {
             Input::ArtifactOpened { manifest, result } => self.artifact_opened(&manifest, result, now),
             Input::ArtifactChecked { artifact, lost } => self.artifact_checked(&artifact, &lost, now),
             Input::Patched { artifact, result } => self.on_patched(&artifact, result, now),
-            Input::PortForwarded(result) => self.peers.set_forwarded(result, &mut self.effects),
+            Input::PortForwarded(result) => self.peers.set_port_mapping(result, &mut self.effects),
             Input::Granted(signed) => self.granted(signed, now),
             Input::Revoked(entries) => self.on_revoked(None, entries, now),
             Input::TurnSaved(number) => self.turn_saved(number, now),
@@ -355,7 +355,7 @@ impl Engine {
     /// Restores the state that an earlier run saved.
     fn restore_saved(&mut self, saved: SavedState, now: Now) {
         if saved.is_copy {
-            self.distrust_metadata(now);
+            self.mark_restored(now);
         }
         self.retention.pins.extend(saved.pins);
         self.add_damaged(saved.damaged);
@@ -385,7 +385,7 @@ impl Engine {
 
     fn tick(&mut self, now: Now) {
         let before = std::mem::replace(&mut self.last_tick, now);
-        if !now.follows(before) {
+        if !now.is_continuous(before) {
             self.clocks_jumped(before, now);
         }
         let outcome = self.fetch.tick(now.mono_ms);

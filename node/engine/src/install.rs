@@ -236,7 +236,7 @@ impl Subscription {
 
     /// In a step past which the node must go on, or back, before anything else.
     pub fn is_busy(&self) -> bool {
-        self.state.is_committed_to()
+        self.state.is_uninterruptible()
     }
 
     /// Where it stands, for people: `Quarantined` if it rests because the release that is offered failed here.

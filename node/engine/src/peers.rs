@@ -215,7 +215,7 @@ impl PeerManager {
         // A connection that the peer initiated by hole punching is not this node's choice.
         let outbound = outbound && (was_dialled || punch != Some(false));
         // If the table is full, only the session records the peer.
-        if self.known.contains_key(peer) || self.free_slot() {
+        if self.known.contains_key(peer) || self.ensure_slot() {
             let known = self.known.entry(peer.clone()).or_default();
             known.failures = 0;
             known.reported_by = None;
@@ -226,7 +226,7 @@ impl PeerManager {
             known.is_bootstrap |= member.standing == Standing::Seed;
             // After hole punching, the NAT at this address accepts only this node, so the address must not be shared.
             if outbound && !is_punched {
-                known.addresses.add_own(&address);
+                known.addresses.add_verified(&address);
             }
         }
         let session = PeerSession::new(address, outbound, is_punched, member, now_ms);
@@ -421,12 +421,12 @@ impl PeerManager {
     pub(crate) fn addresses_to_save(&mut self, peer: &PeerId, now_ms: u64) -> Option<Vec<String>> {
         let verified = |known: &KnownPeer| known.addresses.verified().cloned().collect();
         let addresses: Vec<String> = self.known.get(peer).map(verified).unwrap_or_default();
-        let session = self.sessions.get_mut(peer).filter(|session| session.saved != addresses)?;
+        let session = self.sessions.get_mut(peer).filter(|session| session.saved_addresses != addresses)?;
         // A neighbour could advertise new addresses all the time.
-        if !session.records.take(SAVE_COST, now_ms) || (!session.outbound && !self.saves.take(1, now_ms)) {
+        if !session.record_limit.take(SAVE_COST, now_ms) || (!session.outbound && !self.saves.take(1, now_ms)) {
             return None;
         }
-        session.saved.clone_from(&addresses);
+        session.saved_addresses.clone_from(&addresses);
         (!addresses.is_empty()).then_some(addresses)
     }
 

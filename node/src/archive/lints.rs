@@ -41,7 +41,7 @@ pub(crate) struct TreeLints {
     /// Number of files that only their owner may read.
     private_files: u64,
     windows: WindowsValidator,
-    not_on_windows: Option<EntryError>,
+    windows_error: Option<EntryError>,
 }
 
 /// A count of paths, with the first few as examples for a message.
@@ -69,8 +69,8 @@ impl TreeLints {
         let mode = attributes.mode;
         let path = entry.path.as_bytes();
         self.top.add(path, matches!(entry.object, EntryObject::Directory));
-        if self.not_on_windows.is_none() {
-            self.not_on_windows = self.windows.check(entry).err();
+        if self.windows_error.is_none() {
+            self.windows_error = self.windows.check(entry).err();
         }
         if entry.object == EntryObject::Directory && entry.path.split().1 == b".git" {
             self.git.add(path);
@@ -95,8 +95,8 @@ impl TreeLints {
     }
 
     /// The first entry that Windows does not support.
-    pub(crate) fn not_on_windows(&self) -> Option<&EntryError> {
-        self.not_on_windows.as_ref()
+    pub(crate) fn windows_error(&self) -> Option<&EntryError> {
+        self.windows_error.as_ref()
     }
 
     /// Whether any file in the tree can be run.
@@ -161,7 +161,7 @@ impl TreeLints {
 
     /// A warning if everything lies in a directory such as `app-1.2.0/`, so that the paths of all programs change with
     /// every version.
-    pub(crate) fn versioned_top(&self) -> Option<String> {
+    pub(crate) fn top_dir_warning(&self) -> Option<String> {
         let TopDirectory::Directory(name) = &self.top else { return None };
         let name = name.iter().any(u8::is_ascii_digit).then(|| printable(name))?;
         Some(format!(
@@ -326,7 +326,7 @@ mod tests {
     fn a_top_directory_with_a_version_in_its_name_is_noted() {
         let noted = |paths: &[&str]| {
             let files: Vec<(&str, u32, &[u8])> = paths.iter().map(|path| (*path, 0o755, &b""[..])).collect();
-            lint(&files).versioned_top().is_some()
+            lint(&files).top_dir_warning().is_some()
         };
         assert!(noted(&["app-1.2.0/bin/app", "app-1.2.0/readme"]));
         assert!(!noted(&["bin/app", "bin/tool"]));

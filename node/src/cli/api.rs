@@ -94,7 +94,7 @@ pub(crate) fn call_with(
     let mut stream = client.send_with(request, &files)?;
     // On Windows, the node cannot replace a file that is open here.
     drop(files);
-    let mut display = ProgressDisplay::new(output.is_live());
+    let mut display = ProgressDisplay::new(output.can_redraw());
     let result = loop {
         match stream.receive() {
             Ok(ResponseLine::Progress(progress)) => display.show(output.progress_stream(), &progress),
@@ -114,7 +114,7 @@ pub(super) async fn call_in_process(
     files: Vec<File>,
     output: &mut Output,
 ) -> Result<Value, CommandError> {
-    let mut display = ProgressDisplay::new(output.is_live());
+    let mut display = ProgressDisplay::new(output.can_redraw());
     let result = node.request_with(request, files, |progress| display.show(output.progress_stream(), progress)).await;
     display.clear(output.progress_stream());
     Ok(result?)

@@ -71,11 +71,11 @@ fn render(config: &EffectiveConfig) -> String {
         Some(file) => format!("# {}\n", file.display()),
         None => "# no configuration file\n".to_owned(),
     };
-    head + &file_text(config.values.iter(), |source| format!("  # {source}"))
+    head + &render_toml(config.values.iter(), |source| format!("  # {source}"))
 }
 
 /// Renders settings as TOML, each followed by the text that `remark` returns.
-pub(super) fn file_text<'v>(
+pub(super) fn render_toml<'v>(
     values: impl Iterator<Item = &'v SettingView>,
     remark: impl Fn(SettingSource) -> String,
 ) -> String {

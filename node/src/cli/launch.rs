@@ -26,7 +26,7 @@ use super::run_node::{block_on, cannot_listen, listen_for_stop};
 use super::{CommandError, ExitCode, GlobalArgs, Output, absolute};
 use crate::common::atomic;
 use crate::common::tasks::blocking;
-use crate::config::LAUNCHED_FROM;
+use crate::config::INSTALL_DIR_ENV;
 use crate::control::client::{ApiClient, ClientError, ResponseStream};
 use crate::control::messages::{ApiRequest, ErrorCode};
 use crate::installer::InstallDir;
@@ -293,7 +293,7 @@ impl Launcher<'_> {
         if let Some(data_dir) = &self.data_dir {
             command.env("UPDRAFT_DATA_DIR", data_dir);
         }
-        command.env(LAUNCHED_FROM, &self.root);
+        command.env(INSTALL_DIR_ENV, &self.root);
         service::adopt(&mut command);
         command
     }

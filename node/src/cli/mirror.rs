@@ -240,7 +240,7 @@ impl MirrorUpdater {
         let progress = Arc::<mirror::MirrorProgress>::default();
         let mut copying = Box::pin(mirror::copy(&self.node, &*self.target, &self.filter, &progress));
         let (mut display, mut ticks) =
-            (ProgressDisplay::new(output.is_live()), tokio::time::interval(PROGRESS_INTERVAL));
+            (ProgressDisplay::new(output.can_redraw()), tokio::time::interval(PROGRESS_INTERVAL));
         let copied = loop {
             tokio::select! {
                 copied = &mut copying => break copied,

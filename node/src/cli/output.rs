@@ -113,7 +113,7 @@ impl Output {
     }
 
     /// Whether stderr is a terminal, on which a line can be redrawn.
-    pub(crate) fn is_live(&self) -> bool {
+    pub(crate) fn can_redraw(&self) -> bool {
         self.live
     }
 

@@ -146,7 +146,7 @@ fn open_release(data_dir: &Path, request: &mut PublishRequest, output: &mut Outp
         runtime::check(request, &repository.view, &keys, &KeyStore::new(data_dir))?;
     }
     let mut archive = tempfile::tempfile_in(data_dir).map_err(|error| CommandError::cannot_write(data_dir, &error))?;
-    let mut display = ProgressDisplay::new(output.is_live());
+    let mut display = ProgressDisplay::new(output.can_redraw());
     let packed =
         runtime::pack(request, &mut archive, &mut |progress| display.show(output.progress_stream(), &progress));
     display.clear(output.progress_stream());

@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde_json::json;
 use updraft_protocol::ticket::Ticket;
 
-use super::config::file_text;
+use super::config::render_toml;
 use super::failover::FailoverArgs;
 use super::init::{self, InitArgs, InitView};
 use super::output::shell_quote;
@@ -219,7 +219,7 @@ fn merged_text(config: &EffectiveConfig) -> Result<String, CommandError> {
     }
     // Tables come last, because TOML treats every later key as part of the table.
     let (tables, values): (Vec<_>, Vec<_>) = added.iter().partition(|row| row.key == "subscriptions");
-    let as_text = |rows: Vec<_>| file_text(rows.into_iter(), |_| String::new());
+    let as_text = |rows: Vec<_>| render_toml(rows.into_iter(), |_| String::new());
     Ok(as_text(values) + &old + &as_text(tables))
 }
 

@@ -19,7 +19,7 @@ pub(crate) enum MetadataCommand {
 }
 
 /// Marks the node's clock as trusted.
-pub(crate) fn clock(
+pub(crate) fn trust_clock(
     ClockCommand::Trust: ClockCommand,
     global: &GlobalArgs,
     output: &mut Output,
@@ -37,7 +37,7 @@ pub(crate) fn clock(
 
 /// Declares that a restored seed's metadata is the newest, so that the seed may sign again. Works whether the seed is
 /// running or not.
-pub(crate) fn metadata(
+pub(crate) fn trust_metadata(
     MetadataCommand::Trust: MetadataCommand,
     global: &GlobalArgs,
     output: &mut Output,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use updraft_protocol::limits::MAX_LABELS;
 
-use super::limits::{LOCAL, require_local};
+use super::limits::{LOCAL, require_local_zone};
 use super::{MIN_KEEP_RELEASES, NodeConfig, NodeRole, SubscriptionConfig};
 use crate::engine::io::RateCaps;
 use crate::platform::mounts::DiskLocation;
@@ -53,7 +53,7 @@ pub(super) fn check(config: &NodeConfig) -> Result<(), String> {
         return Err("http and metrics have the same address; leave metrics out to have both there".to_owned());
     }
     if limits.zone.name() == LOCAL && !(limits.windows.is_empty() && maintenance.windows.is_empty()) {
-        require_local()?;
+        require_local_zone()?;
     }
     let data_dir = ResolvedDir::of(&config.data_dir);
     let mut earlier: Vec<(&SubscriptionConfig, Option<ResolvedDir<'_>>)> = Vec::new();
@@ -68,7 +68,7 @@ pub(super) fn check(config: &NodeConfig) -> Result<(), String> {
 /// Returns warnings about settings that have no effect in this configuration. `is_set` returns whether a key was set
 /// explicitly. Missing subscriptions cause no warning, because the node may remember subscriptions that are not
 /// configured.
-pub(super) fn without_effect(config: &NodeConfig, is_set: &dyn Fn(&str) -> bool) -> Vec<String> {
+pub(super) fn no_effect_warnings(config: &NodeConfig, is_set: &dyn Fn(&str) -> bool) -> Vec<String> {
     let is_seed = config.role == NodeRole::Seed;
     let (limits, subscriptions) = (&config.settings.limits, &config.subscriptions);
     let nothing_is_limited = limits.always == RateCaps::default() && limits.windows.is_empty();

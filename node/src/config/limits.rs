@@ -152,7 +152,7 @@ pub(super) fn resolve_zone(name: &str) -> Result<ZoneOffsets, String> {
 }
 
 /// Checks that the machine knows its own time zone. Needed only if configured time windows use local time.
-pub(super) fn require_local() -> Result<(), String> {
+pub(super) fn require_local_zone() -> Result<(), String> {
     let explain = |reason: jiff::Error| {
         format!(
             "this machine does not know its own time zone, on which windows depend: {reason}; set time_zone, to 'UTC' or 'Europe/Berlin' for instance, or correct the time zone of the machine"

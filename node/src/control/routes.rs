@@ -48,7 +48,7 @@ pub(crate) const ROUTES: [(&str, &str); 28] = [
 const PREFIX: &str = "/v1/";
 
 /// Whether a URL path names a file of the repository. The node's HTTP server uses the same paths.
-pub(super) fn is_file(path: &str) -> bool {
+pub(super) fn is_repository_path(path: &str) -> bool {
     ["/metadata/", "/targets/", "/sealed/"].iter().any(|prefix| path.starts_with(prefix))
 }
 

@@ -162,7 +162,7 @@ impl ApiConnection {
     }
 
     async fn handle(self, request: hyper::Request<Incoming>) -> Result<Response, ApiRejection> {
-        if routes::is_file(request.uri().path()) {
+        if routes::is_repository_path(request.uri().path()) {
             let Ok(response) = TowerToHyperService::new(self.repository).call(request).await;
             return Ok(response);
         }

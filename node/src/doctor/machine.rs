@@ -15,7 +15,7 @@ const LOW_DISK_BYTES: u64 = 1 << 30;
 const FULL_DISK_BYTES: u64 = 64 << 20;
 
 /// Checks for rate limits that stop all transfers, or that never take effect.
-pub(super) fn limits(facts: &NodeFacts<'_>, found: &mut FindingList) {
+pub(super) fn check_limits(facts: &NodeFacts<'_>, found: &mut FindingList) {
     let before = found.all.len();
     let effective = facts.configuration().ok();
     for window in effective.iter().flat_map(|effective| effective.config.settings.limits.redundant_windows()) {
@@ -39,7 +39,7 @@ pub(super) fn limits(facts: &NodeFacts<'_>, found: &mut FindingList) {
 }
 
 /// Checks that the service units which the subscriptions use to start their releases exist.
-pub(super) fn units(facts: &NodeFacts<'_>, found: &mut FindingList) {
+pub(super) fn check_units(facts: &NodeFacts<'_>, found: &mut FindingList) {
     let subscriptions = facts.configuration().map(|effective| effective.config.subscriptions).unwrap_or_default();
     for activation in subscriptions.into_iter().filter_map(|subscription| subscription.settings.activation) {
         let StartMethod::Unit(unit) = activation.starter else { continue };
@@ -54,7 +54,7 @@ pub(super) fn units(facts: &NodeFacts<'_>, found: &mut FindingList) {
 }
 
 /// Checks that the node may write to its install directories.
-pub(super) fn install_directories(facts: &NodeFacts<'_>, found: &mut FindingList) {
+pub(super) fn check_install_dirs(facts: &NodeFacts<'_>, found: &mut FindingList) {
     let directories: Vec<PathBuf> = match &facts.liveness {
         NodeLiveness::Running(status) => status.subscriptions.iter().filter_map(|row| row.directory.clone()).collect(),
         NodeLiveness::Stopped | NodeLiveness::Unreachable(_) => {
@@ -78,7 +78,7 @@ pub(super) fn install_directories(facts: &NodeFacts<'_>, found: &mut FindingList
 }
 
 /// Reports the products that the running node cannot install or update now.
-pub(super) fn updates(facts: &NodeFacts<'_>, found: &mut FindingList) {
+pub(super) fn check_updates(facts: &NodeFacts<'_>, found: &mut FindingList) {
     for row in facts.status().into_iter().flat_map(|status| &status.subscriptions) {
         let is_blocker = |gate: &&GateView| gate.gate == "machine" && gate.verdict != GateVerdict::Open;
         let (level, reason) = match &row.gates {
@@ -110,7 +110,7 @@ pub(super) fn modes(facts: &NodeFacts<'_>, found: &mut FindingList) {
 }
 
 /// Checks for files that another user's command left, and that the node may be unable to use.
-pub(super) fn owners(facts: &NodeFacts<'_>, found: &mut FindingList) {
+pub(super) fn check_owners(facts: &NodeFacts<'_>, found: &mut FindingList) {
     let Some((user, count)) = access::foreign_files(facts.data_dir) else {
         return found.ok("one user owns all files of the node");
     };
@@ -138,7 +138,7 @@ pub(super) fn disk(facts: &NodeFacts<'_>, found: &mut FindingList) {
 }
 
 /// Checks that alarms are delivered.
-pub(super) fn notify(facts: &NodeFacts<'_>, found: &mut FindingList) {
+pub(super) fn check_alarms(facts: &NodeFacts<'_>, found: &mut FindingList) {
     let warnings = facts.status().into_iter().flat_map(|status| &status.warnings);
     for warning in warnings.filter(|warning| warning.starts_with(notifier::ERROR_PREFIX)) {
         found.warn(warning, "correct [[notify]] in updraft.toml, and restart the node");
@@ -155,7 +155,7 @@ pub(super) fn map_port(facts: &NodeFacts<'_>, found: &mut FindingList) {
 }
 
 /// Checks whether peers of other networks can reach the running node.
-pub(super) fn reachability(facts: &NodeFacts<'_>, found: &mut FindingList) {
+pub(super) fn check_reachability(facts: &NodeFacts<'_>, found: &mut FindingList) {
     match facts.status().map(|status| status.reachability.state) {
         None | Some(Reachability::Unknown) => {}
         Some(Reachability::Open) => found.ok("peers of other networks reach this node"),
@@ -199,7 +199,7 @@ mod tests {
             is_copy: false,
         };
         let mut found = FindingList::default();
-        install_directories(&facts, &mut found);
+        check_install_dirs(&facts, &mut found);
         let [DoctorFinding { level: Severity::Problem, text, .. }] = &found.all[..] else { panic!("{found:?}") };
         assert!(text.contains("nothing can be installed in") && text.contains("belongs to user 'root'"), "{text}");
     }

@@ -33,7 +33,7 @@ const LIMIT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The placeholder client address of an `updraft` command on this machine. Bytes sent to such a command never leave the
 /// machine.
-pub(super) const LOCAL_COMMAND: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+pub(super) const LOCAL_COMMAND_IP: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 
 /// The upload limit that HTTP clients share.
 #[derive(Debug)]
@@ -115,7 +115,7 @@ impl UploadThrottle {
 
     /// Counts `bytes` of a target that are sent to a client.
     pub(super) fn record_sent(&self, client: IpAddr, target: &Digest, bytes: u64) {
-        if client == LOCAL_COMMAND {
+        if client == LOCAL_COMMAND_IP {
             return;
         }
         let mut by_target = lock(&self.by_target);
@@ -143,13 +143,13 @@ impl UploadThrottle {
     }
 
     /// Bytes of one target sent over HTTP since the node started.
-    pub(crate) fn sent_of(&self, target: &Digest) -> u64 {
+    pub(crate) fn sent_for_target(&self, target: &Digest) -> u64 {
         let by_target = lock(&self.by_target);
         by_target.get(target).copied().unwrap_or_default()
     }
 
     /// Returns the bytes that were counted against the upload limit since the previous call, and resets that count.
-    pub(crate) fn take_unreported(&self) -> u64 {
+    pub(crate) fn take_limited_bytes(&self) -> u64 {
         self.unreported.swap(0, Ordering::Relaxed)
     }
 }
@@ -158,7 +158,7 @@ impl HttpRateLimiter {
     fn cap(&self, client: IpAddr) -> Option<u64> {
         let cap = self.limit.bytes_per_second?;
         let is_exempt = |own: &BTreeSet<IpAddr>| is_local(client, own);
-        (client != LOCAL_COMMAND && !self.limit.exempt_next_to.as_ref().is_some_and(is_exempt)).then_some(cap)
+        (client != LOCAL_COMMAND_IP && !self.limit.exempt_lans.as_ref().is_some_and(is_exempt)).then_some(cap)
     }
 
     /// Takes tokens for a chunk of at most `max_bytes`, and returns the chunk's size. If there are too few tokens, the
@@ -181,7 +181,7 @@ mod tests {
 
     fn throttle(bytes_per_second: Option<u64>, lan_exempt: bool) -> UploadThrottle {
         let throttle = UploadThrottle::default();
-        throttle.set_limit(HttpLimit { bytes_per_second, exempt_next_to: lan_exempt.then(BTreeSet::new) });
+        throttle.set_limit(HttpLimit { bytes_per_second, exempt_lans: lan_exempt.then(BTreeSet::new) });
         throttle
     }
 
@@ -202,7 +202,10 @@ mod tests {
         // 48 parts, of which a twentieth of a MiB passes at once.
         assert!(began.elapsed() >= Duration::from_millis(699), "{:?}", began.elapsed());
         assert!(ended.iter().all(|queue| *queue > 24), "one had to wait for another to end: {ended:?}");
-        assert_eq!((throttle.sent(), throttle.take_unreported(), throttle.take_unreported()), (48 << 14, 48 << 14, 0));
+        assert_eq!(
+            (throttle.sent(), throttle.take_limited_bytes(), throttle.take_limited_bytes()),
+            (48 << 14, 48 << 14, 0)
+        );
     }
 
     #[tokio::test]
@@ -222,10 +225,13 @@ mod tests {
         assert_eq!(throttle.acquire(FAR, 1).await.expect_err("it is paused").to_string(), "uploads are paused");
         assert_eq!(throttle.acquire(NEAR, 1 << 30).await.expect("it is near"), 1 << 30);
         throttle.record_sent(NEAR, &Digest::ZERO, 1 << 30);
-        assert_eq!((throttle.sent(), throttle.take_unreported()), (1 << 30, 0));
-        assert_eq!((throttle.sent_of(&Digest::ZERO), throttle.sent_of(&Digest::of(b"another"))), (1 << 30, 0));
-        throttle.record_sent(LOCAL_COMMAND, &Digest::ZERO, 1 << 30);
-        assert!(!throttle.is_paused(LOCAL_COMMAND) && throttle.sent() == 1 << 30, "this machine keeps it");
+        assert_eq!((throttle.sent(), throttle.take_limited_bytes()), (1 << 30, 0));
+        assert_eq!(
+            (throttle.sent_for_target(&Digest::ZERO), throttle.sent_for_target(&Digest::of(b"another"))),
+            (1 << 30, 0)
+        );
+        throttle.record_sent(LOCAL_COMMAND_IP, &Digest::ZERO, 1 << 30);
+        assert!(!throttle.is_paused(LOCAL_COMMAND_IP) && throttle.sent() == 1 << 30, "this machine keeps it");
         throttle.set_limit(HttpLimit::default());
         assert_eq!(throttle.acquire(FAR, 1 << 30).await.expect("there is no limit any more"), 1 << 30);
     }

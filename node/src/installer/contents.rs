@@ -32,7 +32,7 @@ fn damage(differences: &TreeDiff) -> Option<TreeDamage> {
     let describe = |paths: &[Vec<u8>], what| (!paths.is_empty()).then(|| format!("{what}: {}", summarise_paths(paths)));
     let parts = [describe(&differences.missing, "missing"), describe(&differences.damaged, "damaged by the disk")];
     let text = parts.into_iter().flatten().collect::<Vec<_>>().join("; ");
-    (!text.is_empty()).then_some(TreeDamage { is_gone: false, text })
+    (!text.is_empty()).then_some(TreeDamage { is_fatal: false, text })
 }
 
 /// Creates directories durably. An existing one costs no sync.
@@ -46,7 +46,7 @@ fn version_of(name: &str) -> Option<semver::Version> {
 }
 
 fn damaged(is_gone: bool, text: String) -> TreeInspection {
-    TreeInspection { damage: Some(TreeDamage { is_gone, text }), ..TreeInspection::default() }
+    TreeInspection { damage: Some(TreeDamage { is_fatal: is_gone, text }), ..TreeInspection::default() }
 }
 
 impl InstallDir {

@@ -52,18 +52,18 @@ struct ListingEntry {
 enum ListedObject {
     Directory,
     Link { target: String },
-    File { sha256: Digest, executable: bool, stamp: HashedStat },
+    File { sha256: Digest, executable: bool, stamp: StatAtHashing },
 }
 
 impl ListedObject {
     fn file((sha256, stat): &(Digest, FileStat)) -> Self {
-        Self::File { sha256: *sha256, executable: stat.mode & 0o100 != 0, stamp: HashedStat::of(stat) }
+        Self::File { sha256: *sha256, executable: stat.mode & 0o100 != 0, stamp: StatAtHashing::of(stat) }
     }
 }
 
 /// The size and times of a file when its digest was computed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct HashedStat {
+pub(super) struct StatAtHashing {
     pub(super) size_bytes: u64,
     modified_ns: i64,
     changed_ns: i64,
@@ -97,7 +97,7 @@ pub(super) enum ListingLookup {
     File {
         path: Vec<u8>,
         sha256: Digest,
-        stamp: HashedStat,
+        stamp: StatAtHashing,
     },
     /// A directory, or a link that leads out of the release.
     Other,
@@ -124,7 +124,7 @@ fn path_of(key: &str) -> Vec<u8> {
     percent_decode_str(key).collect()
 }
 
-impl HashedStat {
+impl StatAtHashing {
     pub(super) fn of(stat: &FileStat) -> Self {
         let bounded = |time| i64::try_from(time).unwrap_or(i64::MAX);
         Self { size_bytes: stat.size, modified_ns: bounded(stat.modified_ns), changed_ns: bounded(stat.changed_ns) }
@@ -209,7 +209,7 @@ impl ListingEntry {
                 Ok(if found.target()? == *target { EntryState::Same } else { EntryState::Changed })
             }
             (ListedObject::File { sha256, executable, stamp }, FileKind::File) => {
-                let now = HashedStat::of(&found.stat);
+                let now = StatAtHashing::of(&found.stat);
                 if now == *stamp && !every_file {
                     return Ok(EntryState::Same);
                 }
@@ -332,13 +332,13 @@ impl TreeListing {
     }
 
     /// Opens a file of the release in `tree`. Fails if the file is not listed, or has changed since it was unpacked.
-    pub(super) fn open(&self, tree: &Dir, path: &str) -> io::Result<(File, HashedStat)> {
+    pub(super) fn open(&self, tree: &Dir, path: &str) -> io::Result<(File, StatAtHashing)> {
         let Some(ListedObject::File { sha256, stamp, .. }) = self.0.get(&key(path.as_bytes())).map(|entry| &entry.what)
         else {
             return Err(changed_error(path));
         };
         let mut file = tree.read(path.as_bytes())?;
-        let now = HashedStat::of(&FileStat::of(&file)?);
+        let now = StatAtHashing::of(&FileStat::of(&file)?);
         if now != *stamp {
             if digest(&mut file)? != *sha256 {
                 return Err(changed_error(path));

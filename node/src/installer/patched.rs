@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use updraft_protocol::manifest::Manifest;
 use updraft_protocol::release::Release;
 
-use super::listing::{HashedStat, TreeListing, changed_error};
+use super::listing::{StatAtHashing, TreeListing, changed_error};
 use super::{InstallDir, InstallError};
 use crate::archive::{self, ArchiveError, BaseTree, EntryList, PatchError};
 use crate::common::atomic;
@@ -31,7 +31,7 @@ impl BaseTree for PatchBaseTree {
     fn copy(&self, path: &str, to: &mut File) -> io::Result<()> {
         let (mut file, stamp) = self.listing.open(&self.tree, path)?;
         io::copy(&mut file, to)?;
-        if HashedStat::of(&FileStat::of(&file)?) == stamp { Ok(()) } else { Err(changed_error(path)) }
+        if StatAtHashing::of(&FileStat::of(&file)?) == stamp { Ok(()) } else { Err(changed_error(path)) }
     }
 }
 
@@ -42,7 +42,7 @@ impl InstallDir {
 
     /// Saves the list of entries in the artifact of the release `name`. The list is needed to patch or repack that
     /// release. A failure is only logged.
-    pub(super) fn write_record(&self, name: &str, record: &EntryList) {
+    pub(super) fn write_entry_list(&self, name: &str, record: &EntryList) {
         let written = serde_json::to_vec(record).map_err(io::Error::from);
         if let Err(error) = written.and_then(|bytes| atomic::write_unsynced(&self.record_path(name), &bytes, 0o644)) {
             // Then the next release is unpacked from its artifact.

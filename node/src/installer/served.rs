@@ -16,7 +16,7 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::time::UtcTime;
 
 use super::InstallDir;
-use super::listing::{HashedStat, ListingLookup, TreeListing};
+use super::listing::{ListingLookup, StatAtHashing, TreeListing};
 use crate::archive::digest;
 use crate::common::lock::lock;
 use crate::platform::dir::Dir;
@@ -52,7 +52,7 @@ struct ServedTree {
     listing: TreeListing,
     /// Cache for files whose size or times changed since the install. By path: the new size and times, and whether the
     /// content is still the original.
-    checked: Mutex<BTreeMap<Vec<u8>, (HashedStat, bool)>>,
+    checked: Mutex<BTreeMap<Vec<u8>, (StatAtHashing, bool)>>,
 }
 
 /// Parses the version from the name of a release's directory, `VERSION-HASH8`.
@@ -141,9 +141,15 @@ impl ServedDir {
 impl ServedTree {
     /// Whether `file` still has the signed content `sha256`. If its times differ from `installed`, the file is hashed
     /// once and the result is cached.
-    fn is_unchanged(&self, path: &[u8], file: &mut File, sha256: &Digest, installed: HashedStat) -> io::Result<bool> {
+    fn is_unchanged(
+        &self,
+        path: &[u8],
+        file: &mut File,
+        sha256: &Digest,
+        installed: StatAtHashing,
+    ) -> io::Result<bool> {
         let checked = || lock(&self.checked);
-        let now = HashedStat::of(&FileStat::of(file)?);
+        let now = StatAtHashing::of(&FileStat::of(file)?);
         if now == installed || now.size_bytes != installed.size_bytes {
             return Ok(now == installed);
         }

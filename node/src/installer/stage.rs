@@ -82,7 +82,7 @@ impl InstallDir {
             let _ = self.discard(transaction);
         })?;
         self.commit_staged(&staging, release_dir, &unpacked.files)?;
-        self.write_record(release_dir, &unpacked.record);
+        self.write_entry_list(release_dir, &unpacked.record);
         Ok(unpacked.unprivileged.warning())
     }
 

@@ -318,7 +318,7 @@ impl Bucket {
 
     /// Tests conditional writes on the file `path`, and fails if the store ignores the conditions. In such a store, two
     /// seeds could sign conflicting metadata.
-    pub(crate) async fn require_conditions(&self, path: &str) -> Result<(), BucketError> {
+    pub(crate) async fn check_conditional_writes(&self, path: &str) -> Result<(), BucketError> {
         let bytes = Bytes::from_static(b"Updraft tests here whether the store respects conditions.\n");
         self.send_retrying(&self.put_request(path, &bytes)?).await?;
         for (condition, etag) in [(IF_NONE_MATCH, "*"), (IF_MATCH, BOGUS_ETAG)] {

@@ -119,14 +119,14 @@ impl BuiltArtifact {
         view: &CatalogView,
         store: &Store,
     ) -> Result<Self, PublishError> {
-        if let Some(refused) = self.packed.lints.not_on_windows().filter(|_| is_for_windows(request)) {
+        if let Some(refused) = self.packed.lints.windows_error().filter(|_| is_for_windows(request)) {
             return Err(ArchiveError::from(refused.clone()).into());
         }
-        let moving = self.packed.lints.versioned_top();
+        let moving = self.packed.lints.top_dir_warning();
         let is_suspect = !request.yes && (self.run_problem.is_some() || moving.is_some());
         let previous = is_suspect.then(|| PreviousRelease::find(request, view, store)).flatten();
         if let Some(previous) = previous.filter(|previous| previous.survey.has_executable()) {
-            let moves = moving.as_ref().filter(|_| previous.survey.versioned_top().is_none());
+            let moves = moving.as_ref().filter(|_| previous.survey.top_dir_warning().is_none());
             if let Some(why) = self.run_problem.as_ref().or(moves) {
                 return Err(PublishError::LosesPrograms { why: why.clone(), before: previous.version.clone() });
             }

@@ -49,13 +49,13 @@ pub(super) struct EventLoop {
     /// Wakes waiting clients when a download completes.
     pub(super) fetched: Arc<Notify>,
     /// The source of passphrases for publishers' keys.
-    pub(super) unlock: Arc<OnceLock<Arc<dyn PassphraseProvider>>>,
+    pub(super) passphrases: Arc<OnceLock<Arc<dyn PassphraseProvider>>>,
 }
 
 impl EventLoop {
     pub(super) fn new(steps: mpsc::Sender<LoopStep>, storage: NodeStorage, lease: Option<Arc<LeaderLease>>) -> Self {
         let (signing, pushing, fetched, unlock) = Default::default();
-        Self { steps, storage, lease, signing, pushing, fetched, unlock }
+        Self { steps, storage, lease, signing, pushing, fetched, passphrases: unlock }
     }
 
     pub(super) fn is_seed(&self) -> bool {

@@ -167,7 +167,7 @@ impl ArtifactHandle {
     }
 
     /// The index of the piece at `offset`, if that piece is verified.
-    pub(crate) fn held_at(&self, offset: u64) -> Option<u32> {
+    pub(crate) fn verified_piece_at(&self, offset: u64) -> Option<u32> {
         let piece = self.manifest.piece_at(offset)?.get();
         lock(&self.state).pieces.have.get(piece).then_some(piece)
     }
@@ -190,7 +190,7 @@ impl ArtifactHandle {
     pub(crate) fn read_block(&self, block: BlockRange, buffer: &mut [u8]) -> Result<(), StoreError> {
         let _present = self.ensure_present()?;
         let range = block.offset..block.offset.saturating_add(u64::from(block.length));
-        self.ensure_verified(self.held_in(&range)?)?;
+        self.ensure_verified(self.require_held(&range)?)?;
         self.read_at(buffer, block.offset).map_err(StoreError::io("read", &self.data))
     }
 
@@ -200,7 +200,7 @@ impl ArtifactHandle {
         let range = block.offset..block.offset.saturating_add(u64::from(block.length));
         let Ok(removed) = self.removed.try_read() else { return false };
         let mut read = || file::read_cached_at(&*self.shared.readers.get(self.id, &self.data)?, buffer, block.offset);
-        !*removed && self.held_in(&range).is_ok_and(|pieces| self.were_verified_recently(pieces)) && read().is_ok()
+        !*removed && self.require_held(&range).is_ok_and(|pieces| self.were_verified_recently(pieces)) && read().is_ok()
     }
 
     /// Stores one block that the peer `from` sent. The block must lie inside one piece and consist of whole leaves (16
@@ -285,7 +285,7 @@ impl ArtifactHandle {
             let fits = length == block.length as usize && end <= u64::from(self.manifest.length_of(piece));
             let range = usize::try_from(start / leaf).ok()?..usize::try_from(end.div_ceil(leaf)).ok()?;
             let is_whole = length > 0 && start.is_multiple_of(leaf) && ends && fits;
-            is_whole.then(|| LeafRange { piece, in_piece: self.leaves_in(piece), range })
+            is_whole.then(|| LeafRange { piece, piece_leaves: self.leaves_in(piece), range })
         };
         leaves().ok_or_else(|| self.invalid_block(block.offset, length as u64))
     }

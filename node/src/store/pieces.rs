@@ -33,7 +33,7 @@ enum LeafState {
 pub(super) struct LeafRange {
     pub(super) piece: PieceIndex,
     /// Number of leaves in the whole piece.
-    pub(super) in_piece: usize,
+    pub(super) piece_leaves: usize,
     pub(super) range: Range<usize>,
 }
 
@@ -89,7 +89,7 @@ impl PieceTracker {
         if !self.open.contains_key(&leaves.piece) && self.open.len() >= self.max_open {
             return ClaimResult::Full;
         }
-        let slots = self.open.entry(leaves.piece).or_insert_with(|| vec![LeafState::Absent; leaves.in_piece]);
+        let slots = self.open.entry(leaves.piece).or_insert_with(|| vec![LeafState::Absent; leaves.piece_leaves]);
         let wanted = &mut slots[leaves.range.clone()];
         if wanted.contains(&LeafState::Writing) {
             return ClaimResult::Wait;
@@ -179,7 +179,7 @@ mod tests {
     }
 
     fn leaves(piece: PieceIndex, range: Range<usize>) -> LeafRange {
-        LeafRange { piece, in_piece: 2, range }
+        LeafRange { piece, piece_leaves: 2, range }
     }
 
     fn write(

@@ -36,7 +36,7 @@ impl MetadataDir {
 
     /// Records that the current metadata set was signed by another seed. A directory that is a copy stays marked as a
     /// copy, because newer metadata may exist.
-    pub(crate) fn mark_foreign(&self) -> Result<(), StoreError> {
+    pub(crate) fn mark_signed_elsewhere(&self) -> Result<(), StoreError> {
         let write = if is_copy(self.path()) { atomic::write } else { atomic::write_original };
         self.write_signed(&SignedSet::new(), write)
     }
@@ -177,10 +177,10 @@ mod tests {
         metadata.mark_original().expect("noted");
         assert!(!is_copy());
         assert_eq!(metadata.read_signed(), set(1));
-        metadata.mark_foreign().expect("noted");
+        metadata.mark_signed_elsewhere().expect("noted");
         assert!(!is_copy());
         fs::copy(&backup, &name).expect("restored");
-        metadata.mark_foreign().expect("noted");
+        metadata.mark_signed_elsewhere().expect("noted");
         assert!(is_copy(), "the seed may be killed before its peers have told it everything");
         assert_eq!(metadata.read_signed(), SignedSet::new());
         for damaged in [&[0_u8; 900][..], &[0xff; 900], b"born 1\n{"] {

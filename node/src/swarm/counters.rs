@@ -95,7 +95,7 @@ impl SwarmCounters {
     }
 
     /// Returns the bytes of control frames in the current session with `peer`, as `[read, written]`.
-    pub(crate) fn control_of(&self, peer: &PeerId) -> [u64; 2] {
+    pub(crate) fn control_bytes(&self, peer: &PeerId) -> [u64; 2] {
         lock(&self.by_session).get(peer).copied().unwrap_or_default()
     }
 

@@ -128,7 +128,7 @@ impl<'a, 'b, C: PatchCoder> BodyCoder<'a, 'b, C> {
             position += copy.length;
             self.insert(position, copy.insert, &mut new_hint)?;
             position += copy.insert;
-            self.old.check()?;
+            self.old.take_error()?;
         }
         Ok(())
     }
@@ -202,9 +202,9 @@ impl<'a, 'b, C: PatchCoder> BodyCoder<'a, 'b, C> {
         bytes: &mut [u8],
     ) -> usize {
         let mut count = 0;
-        for (reference, shift) in references.iter().take_while(|reference| reference.at() < end).zip(shifts) {
-            let field = &mut bytes[LOOKBACK + reference.at()..LOOKBACK + reference.end()];
-            let prediction = self.translator.predict(*reference, value_of(field), site.after(reference.at()));
+        for (reference, shift) in references.iter().take_while(|reference| reference.offset() < end).zip(shifts) {
+            let field = &mut bytes[LOOKBACK + reference.offset()..LOOKBACK + reference.end()];
+            let prediction = self.translator.predict(*reference, value_of(field), site.after(reference.offset()));
             set_value(field, prediction.value);
             *shift = prediction.shift;
             count += 1;
@@ -255,7 +255,7 @@ impl<'a, 'b, C: PatchCoder> BodyCoder<'a, 'b, C> {
     /// `start` is the window's offset in its chunk.
     fn learn_numbers(&mut self, references: &[AddressRef], start: usize, bytes: &NewBytes) {
         for reference in references.iter().filter(|reference| reference.field == FieldKind::Number) {
-            let at = LOOKBACK + reference.at() - start;
+            let at = LOOKBACK + reference.offset() - start;
             self.translator.record_number(reference.target, value_of(&bytes[at..at + 4]) as u32);
         }
     }
@@ -280,7 +280,7 @@ impl<'a, 'b, C: PatchCoder> BodyCoder<'a, 'b, C> {
 impl WrongWindow<'_> {
     /// The index of a reference's first byte within the window.
     fn index_of(&self, reference: AddressRef) -> usize {
-        reference.at() - self.start
+        reference.offset() - self.start
     }
 
     /// Whether the predicted `bytes` equal the actual new bytes at every index set in `mask`. Valid only when a patch

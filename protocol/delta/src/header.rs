@@ -62,7 +62,7 @@ impl ImageHeader {
     }
 
     /// Number of patch bytes that follow the header for this image.
-    pub(crate) fn parts_length(&self) -> u64 {
+    pub(crate) fn data_length(&self) -> u64 {
         self.bits_length + self.streams.iter().map(|(_, compressed)| compressed).sum::<u64>()
     }
 }

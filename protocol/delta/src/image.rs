@@ -118,7 +118,7 @@ pub(crate) fn apply(
     new: &mut dyn Write,
 ) -> Result<(), DeltaError> {
     let position = patch.stream_position()?;
-    let end = position + header.parts_length();
+    let end = position + header.data_length();
     {
         let patch = RefCell::new(&mut *patch);
         let mut decoder = PatchDecoder::new(&patch, position, header, new)?;

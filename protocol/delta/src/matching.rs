@@ -82,7 +82,7 @@ fn mask(bytes: &[u8], image: &ImageMap, mask: &ReferenceMask) -> Vec<u8> {
             found.clear();
             find(image, region, near, position, region.end() - position, &mut reader, &mut found);
             for reference in &found {
-                let (at, size) = (reference.at(), reference.field.size());
+                let (at, size) = (reference.offset(), reference.field.size());
                 let old = if size == 8 { near.long(at) } else { near.word(at).into() };
                 let value = mask.value(reference.field, old, reference.target);
                 let start = position as usize + at;

@@ -90,7 +90,7 @@ impl<'a> OldReader<'a> {
     }
 
     /// Takes the first read error of the source, if any. Failed reads have returned zeros instead of an error.
-    pub(crate) fn check(&mut self) -> io::Result<()> {
+    pub(crate) fn take_error(&mut self) -> io::Result<()> {
         self.error.take().map_or(Ok(()), Err)
     }
 
@@ -163,6 +163,6 @@ mod tests {
             }
         }
         assert_eq!(old.word(149_999), u32::from(bytes[149_999]));
-        old.check().expect("no error");
+        old.take_error().expect("no error");
     }
 }

@@ -154,12 +154,12 @@ impl AddressRef {
     }
 
     /// Offset of the field from the start of the searched chunk, in bytes.
-    pub(crate) fn at(self) -> usize {
+    pub(crate) fn offset(self) -> usize {
         self.at.into()
     }
 
     pub(crate) fn end(self) -> usize {
-        self.at() + self.field.size()
+        self.offset() + self.field.size()
     }
 }
 

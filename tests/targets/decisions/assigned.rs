@@ -195,7 +195,7 @@ fn a_product_that_a_machine_names_and_cannot_follow_is_reported_to_the_seed() {
     let repository = TestRepository::new(now.wall);
     let me = PeerId::from_bytes(&[1; 8]).expect("in bounds");
     let (mut engine, _) = repository.disk().start(config(me, &repository, false), now, |_| {});
-    engine.refuse_product(product("writer"), Channel::stable(), "editor is installed there".to_owned());
+    engine.on_subscribe_failed(product("writer"), Channel::stable(), "editor is installed there".to_owned());
     let closed = engine.own_record(now).status.closed;
     assert_eq!((closed[0].gate.as_str(), closed[0].reason.as_str()), ("machine", "editor is installed there"));
 }

@@ -30,7 +30,7 @@ pub struct PushReadiness {
     /// Number of connected peers that are seeds.
     pub seeds: usize,
     /// Whether this node's metadata is complete.
-    pub is_complete: bool,
+    pub has_all_metadata: bool,
     /// Whether a seed has announced newer metadata than this node has.
     pub is_behind: bool,
 }
@@ -113,7 +113,7 @@ impl Engine {
         {
             return PushResponse::busy(&reason, NOT_READY_RETRY_MS);
         }
-        if let Some(new) = self.pushes.incoming.bases_query(peer, &push) {
+        if let Some(new) = self.pushes.incoming.queried_release(peer, &push) {
             let bases = patch_bases(&new.id, new.min_from.as_ref(), &[], &view, self.fleet());
             return PushResponse::Bases { artifacts: bases.iter().map(|base| base.artifact).collect() };
         }
@@ -198,7 +198,12 @@ impl Engine {
         let is_complete = self.catalog.view().is_some_and(|view| view.trusted.is_complete());
         let is_complete = is_complete && self.catalog.needed_files().is_empty();
         let is_behind = seeds.clone().any(|(_, hello)| hello.timestamp_version > version);
-        PushReadiness { peers: hellos().count(), seeds: seeds.clone().count(), is_complete, is_behind }
+        PushReadiness {
+            peers: hellos().count(),
+            seeds: seeds.clone().count(),
+            has_all_metadata: is_complete,
+            is_behind,
+        }
     }
 
     /// Starts to push signed role metadata to every connected seed. Replaces any previous push.

@@ -135,7 +135,7 @@ impl Engine {
                 || (decision.waits_for_its_moment() && decision.offered.as_ref().is_some_and(has_begun));
             let damaged = subscription.damaged().and_then(|(installed, damage)| {
                 let has_failed = subscription.quarantine.contains_key(&installed.artifact);
-                let may_change = (damage.is_gone || self.windows.at(now.wall).open)
+                let may_change = (damage.is_fatal || self.windows.at(now.wall).open)
                     && !(has_failed && tried_at.is_some())
                     && facts.put_off.iter().all(|(retry, _)| retry.artifact != installed.artifact);
                 let is_installed = |release: &&Arc<Release>| {

@@ -15,7 +15,7 @@ pub(crate) struct ListenerUptime {
 impl ListenerUptime {
     /// Updates the time since which the seed has been connected to some node without a break. Called regularly.
     pub(crate) fn update(&mut self, has_sessions: bool, now: Now) {
-        let is_continuous = self.last.is_some_and(|last| now.follows(last));
+        let is_continuous = self.last.is_some_and(|last| now.is_continuous(last));
         self.last = Some(now);
         self.since = match self.since.filter(|_| is_continuous) {
             _ if !has_sessions => None,

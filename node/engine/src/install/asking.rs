@@ -117,7 +117,7 @@ impl Subscription {
         let holds_back =
             |gate: &&Gate| !gate.open && matches!(gate.name, GateName::Window | GateName::Consent | GateName::Turn);
         // If nothing can be started any more, there is nothing to disturb.
-        let is_gone = self.damaged().is_some_and(|(_, damage)| damage.is_gone);
+        let is_gone = self.damaged().is_some_and(|(_, damage)| damage.is_fatal);
         let gate = decision.gates.iter().find(holds_back).filter(|_| !is_gone);
         if gate.is_none() && !self.replaces {
             return self.arm();

@@ -49,7 +49,7 @@ impl Subscription {
                 remaining_ms,
                 reason,
                 ..
-            }) if state.is_committed_to() => {
+            }) if state.is_uninterruptible() => {
                 let why = reason;
                 let goal = Goal { attempts, direction, left_ms: remaining_ms, why, ..Goal::new(transaction, from, to) };
                 subscription.resume(goal, state, &found, now_ms);

@@ -367,7 +367,7 @@ impl World {
             is_assigned: false,
         };
         let on_trial =
-            found.journal.as_ref().filter(|line| !line.direction.is_rollback() && line.state.is_committed_to());
+            found.journal.as_ref().filter(|line| !line.direction.is_rollback() && line.state.is_uninterruptible());
         let starts = on_trial.filter(|line| line.to.as_ref().map(|to| &to.release_dir) == found.current.as_ref());
         if let Some(line) = starts.filter(|_| found.runs && was_noted) {
             *self.starts.entry(line.transaction.clone()).or_default() += 1;

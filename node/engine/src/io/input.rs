@@ -33,7 +33,7 @@ pub struct Now {
 
 impl Now {
     /// Whether time has passed continuously since `before`: the machine was not suspended, and its clock was not set.
-    pub(crate) fn follows(self, before: Self) -> bool {
+    pub(crate) fn is_continuous(self, before: Self) -> bool {
         let passed_ms = self.mono_ms.saturating_sub(before.mono_ms);
         passed_ms <= MAX_GAP_MS && self.lead_ms(before).unsigned_abs() <= MAX_GAP_MS
     }

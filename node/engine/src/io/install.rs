@@ -160,7 +160,7 @@ pub struct HoldChange {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TreeDamage {
     /// Whether the damage is so severe that the release cannot be started.
-    pub is_gone: bool,
+    pub is_fatal: bool,
     /// A description of the missing or damaged files.
     pub text: String,
 }

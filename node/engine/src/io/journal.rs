@@ -127,7 +127,7 @@ impl InstallState {
 
     /// Whether an install in this state is past the point of no return: it must commit or roll back before a newer
     /// release can replace it.
-    pub(crate) fn is_committed_to(self) -> bool {
+    pub(crate) fn is_uninterruptible(self) -> bool {
         matches!(self, Self::Armed | Self::Switched | Self::Probation | Self::RollingBack)
     }
 }

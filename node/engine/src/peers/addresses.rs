@@ -83,7 +83,7 @@ impl PeerAddresses {
     }
 
     /// Adds an address at which the peer was reached, or that it advertised.
-    pub(super) fn add_own(&mut self, address: &str) {
+    pub(super) fn add_verified(&mut self, address: &str) {
         let source = self.0.get(address).copied();
         if source == Some(AddressSource::Unverified)
             || (source.is_none() && self.count(AddressSource::Own) < MAX_PEER_ADDRESSES)
@@ -98,7 +98,7 @@ impl PeerAddresses {
         let before = std::mem::take(&mut self.0);
         let from_ticket = before.iter().filter(|(_, source)| **source == AddressSource::Ticket);
         self.0 = from_ticket.map(|(address, source)| (address.clone(), *source)).collect();
-        at.into_iter().chain(own).for_each(|address| self.add_own(address));
+        at.into_iter().chain(own).for_each(|address| self.add_verified(address));
         self.0.keys().any(|address| !before.contains_key(address))
     }
 
@@ -159,7 +159,7 @@ mod tests {
         assert!(!addresses.add_unverified(&truth, &mut rng()), "no reason to hurry");
         assert!(addresses.all().any(|address| *address == truth[0]));
         assert_eq!((addresses.all().count(), addresses.verified().count()), (17, 1));
-        addresses.add_own(&truth[0]);
+        addresses.add_verified(&truth[0]);
         assert!(addresses.verified().any(|address| *address == truth[0]));
         addresses.set_advertised(truth.iter(), None);
         assert_eq!(addresses.all().count(), 2, "it is there: what others said does not matter");

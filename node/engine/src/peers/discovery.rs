@@ -39,7 +39,7 @@ impl PeerManager {
         now_ms: u64,
     ) {
         let Some(session) = self.sessions.get_mut(from) else { return };
-        if !session.records.take(1, now_ms) {
+        if !session.record_limit.take(1, now_ms) {
             return;
         }
         let (remote, is_young) =
@@ -60,7 +60,7 @@ impl PeerManager {
         if is_new && reported() >= MAX_UNVERIFIED {
             return;
         }
-        let addresses = self.plausible(addresses, &remote);
+        let addresses = self.filter_plausible(addresses, &remote);
         if addresses.is_empty() {
             return;
         }
@@ -77,14 +77,14 @@ impl PeerManager {
     }
 
     /// Filters `addresses` down to those that this node accepts from a peer at `remote`, according to their scope.
-    pub(super) fn plausible(&self, addresses: &[String], remote: &str) -> Vec<String> {
+    pub(super) fn filter_plausible(&self, addresses: &[String], remote: &str) -> Vec<String> {
         addresses.iter().filter(|address| scope::is_plausible(address, remote, &self.own_ips)).cloned().collect()
     }
 
     /// Ensures a free slot for one more known peer, and returns false if that is impossible. Of the disconnected peers,
     /// guests and peers that were never reached are evicted first. Among these, the peer with the most failed dials
     /// goes, then the peer seen longest ago.
-    pub(super) fn free_slot(&mut self) -> bool {
+    pub(super) fn ensure_slot(&mut self) -> bool {
         if self.known.len() < MAX_KNOWN {
             return true;
         }
@@ -106,7 +106,7 @@ impl PeerManager {
         if *peer == self.me || self.banned.contains(peer) {
             return;
         }
-        if !self.known.contains_key(peer) && !self.free_slot() {
+        if !self.known.contains_key(peer) && !self.ensure_slot() {
             return;
         }
         let known = self.known.entry(peer.clone()).or_default();
@@ -123,7 +123,7 @@ impl PeerManager {
 
     /// Adds a peer that was discovered on the local link.
     pub(crate) fn add_local_peer(&mut self, peer: &PeerId, addresses: &[String]) {
-        let addresses = self.plausible(addresses, "/ip4/127.0.0.1");
+        let addresses = self.filter_plausible(addresses, "/ip4/127.0.0.1");
         if !addresses.is_empty() {
             self.update_addresses(peer, |known, rng| known.add_unverified(&addresses, rng));
         }
@@ -172,7 +172,7 @@ impl PeerManager {
             if is_bootstrap {
                 known.add_configured(address);
             } else {
-                known.add_own(address);
+                known.add_verified(address);
             }
             true
         });

@@ -90,7 +90,7 @@ impl PeerManager {
         // A neighbour could advertise new addresses all the time.
         let advertises = !is_advertised
             && has_addresses
-            && self.session_mut(newcomer).is_some_and(|session| session.records.take(FANOUT as u64, now_ms));
+            && self.session_mut(newcomer).is_some_and(|session| session.record_limit.take(FANOUT as u64, now_ms));
         if advertises {
             let others = self.sessions.iter().filter(|(peer, session)| {
                 *peer != newcomer && session.hello.is_some() && session.member.standing.meets(role)

@@ -63,7 +63,7 @@ impl PeerManager {
     }
 
     /// Handles the router's response to the request for a port mapping.
-    pub(crate) fn set_forwarded(&mut self, mapping: Result<String, String>, effects: &mut Vec<Effect>) {
+    pub(crate) fn set_port_mapping(&mut self, mapping: Result<String, String>, effects: &mut Vec<Effect>) {
         let mapping = mapping.and_then(|address| match scope_of(&address) {
             AddressScope::Global => Ok(address),
             _ => Err(format!(

@@ -51,15 +51,15 @@ pub struct PeerSession {
     /// The peer was advertised to other neighbours.
     pub(super) is_advertised: bool,
     /// The peer's addresses, as last saved to disk for the next start.
-    pub(super) saved: Vec<String>,
+    pub(super) saved_addresses: Vec<String>,
     /// Version and time of the last request for a root that the peer claimed to have.
     root_request: Option<(u64, u64)>,
     /// Rate limit for verifying the peer's heads.
-    pub(crate) heads: TokenBucket,
+    pub(crate) head_limit: TokenBucket,
     /// Rate limit for the peer's metadata requests.
-    pub(crate) requests: TokenBucket,
+    pub(crate) request_limit: TokenBucket,
     /// Rate limit for the peer records that the peer sends.
-    pub(super) records: TokenBucket,
+    pub(super) record_limit: TokenBucket,
     /// Rate limit for revocations from the peer that this node has to drop unverified.
     pub(crate) revocations: TokenBucket,
     /// Rate limit for the hole punching introductions that the peer requests or sends.
@@ -80,11 +80,11 @@ impl PeerSession {
             observed_ip: None,
             sent_peers: false,
             is_advertised: false,
-            saved: Vec::new(),
+            saved_addresses: Vec::new(),
             root_request: None,
-            heads: TokenBucket::full(HEAD_RATE, now_ms),
-            requests: TokenBucket::full(REQUEST_RATE, now_ms),
-            records: TokenBucket::full(RECORD_RATE, now_ms),
+            head_limit: TokenBucket::full(HEAD_RATE, now_ms),
+            request_limit: TokenBucket::full(REQUEST_RATE, now_ms),
+            record_limit: TokenBucket::full(RECORD_RATE, now_ms),
             revocations: TokenBucket::full(REVOCATION_RATE, now_ms),
             introductions: TokenBucket::full(INTRODUCTION_RATE, now_ms),
         }

@@ -123,7 +123,7 @@ impl IncomingPushes {
 
     /// The new release of a verified push that only queries which base releases to make patches from; `None` for any
     /// other push. Only publishers may learn which releases the fleet runs.
-    pub(crate) fn bases_query(&self, peer: &PeerId, push: &PushRequest) -> Option<&Release> {
+    pub(crate) fn queried_release(&self, peer: &PeerId, push: &PushRequest) -> Option<&Release> {
         let is_query = |pending: &&PendingPush| {
             pending.stage == IncomingStage::Querying && pending.peer == *peer && pending.push == *push
         };

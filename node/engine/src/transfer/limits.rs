@@ -42,7 +42,7 @@ pub struct HttpLimit {
     pub bytes_per_second: Option<u64>,
     /// This node's IP addresses: clients in the same local networks are exempt from the limit. `None` if no client is
     /// exempt.
-    pub exempt_next_to: Option<BTreeSet<IpAddr>>,
+    pub exempt_lans: Option<BTreeSet<IpAddr>>,
 }
 
 /// The setting that determines a cap.

@@ -115,7 +115,7 @@ fn what_is_missing_is_damage_and_what_somebody_wrote_is_not() {
     assert_eq!(bed.directory.inspect("1-a", false).changed.as_deref(), Some("defaults.ini"));
     fs::remove_dir_all(bed.root().join("releases")).expect("writable");
     let found = bed.directory.inspect("1-a", false).damage.expect("damaged");
-    assert!(found.is_gone && found.text.ends_with("releases/1-a is missing"), "{found:?}");
+    assert!(found.is_fatal && found.text.ends_with("releases/1-a is missing"), "{found:?}");
 }
 
 #[test]

@@ -57,9 +57,9 @@ async fn of_two_that_replace_a_file_one_wins_whatever_happens_to_the_responses()
 #[tokio::test]
 async fn a_store_that_ignores_conditions_is_refused() {
     let (_scratch, store, bucket) = opened().await;
-    bucket.require_conditions("test").await.expect("it respects them");
+    bucket.check_conditional_writes("test").await.expect("it respects them");
     store.ignore_conditions();
-    let error = bucket.require_conditions("test").await.expect_err("it does not").to_string();
+    let error = bucket.check_conditional_writes("test").await.expect_err("it does not").to_string();
     assert!(error.contains("ignores the condition") && error.contains("s3://updates"), "{error}");
 }
 

@@ -42,7 +42,7 @@ pub(crate) fn admit_guests(
     if view.trusted.admits_guests() == admits {
         return Err(ErrorBody::new(ErrorCode::NothingToDo, unchanged));
     }
-    let signed = publisher::admit_guests(admits, view, keys, now).map_err(|cause| publish_error(&cause))?;
+    let signed = publisher::set_guest_access(admits, view, keys, now).map_err(|cause| publish_error(&cause))?;
     let event =
         NodeEvent { kind: EventKind::GuestsChanged, product: None, version: None, peer: None, text: text.to_owned() };
     Ok(SignedChange { signed, event: Some(event), response: () })

@@ -219,8 +219,9 @@ impl CallHandler {
         let directories = self.event_loop.query(move |runtime| runtime.directories_of(&wanted)).await?;
         let storage = self.event_loop.storage.clone();
         let kept = blocking(move || {
-            let kept =
-                |directory: String| journal::kept(&storage.state, Path::new(&directory)).map(|kept| (directory, kept));
+            let kept = |directory: String| {
+                journal::kept_releases(&storage.state, Path::new(&directory)).map(|kept| (directory, kept))
+            };
             directories.into_iter().map(kept).collect::<Result<BTreeMap<_, _>, StateError>>()
         });
         let kept = kept.await.map_err(failure)?;
@@ -447,10 +448,11 @@ impl Runtime {
             RequestProgress { text, ..RequestProgress::local(phase, 0, None) }
         };
         match (subscription.state, subscription.wanted()) {
-            (InstallState::Fetching, Some(release)) => views::fetching(&self.engine, &release.artifact),
-            (InstallState::Verified, Some(release)) => {
-                RequestProgress { phase: ProgressPhase::Staging, ..views::fetching(&self.engine, &release.artifact) }
-            }
+            (InstallState::Fetching, Some(release)) => views::fetch_progress(&self.engine, &release.artifact),
+            (InstallState::Verified, Some(release)) => RequestProgress {
+                phase: ProgressPhase::Staging,
+                ..views::fetch_progress(&self.engine, &release.artifact)
+            },
             (InstallState::Idle | InstallState::Committed, _) => local(ProgressPhase::Waiting),
             // This can take long if the directory cannot be written, so the client is shown the reason.
             _ => local(ProgressPhase::Switching),

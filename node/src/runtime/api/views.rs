@@ -51,7 +51,7 @@ fn transfer(engine: &Engine, artifact: &Digest) -> Option<TransferView> {
 }
 
 /// The download progress of an artifact, as reported to a waiting client.
-pub(crate) fn fetching(engine: &Engine, artifact: &Digest) -> RequestProgress {
+pub(crate) fn fetch_progress(engine: &Engine, artifact: &Digest) -> RequestProgress {
     let waiting = engine.waiting_for(artifact);
     let Some(view) = transfer(engine, artifact) else {
         return RequestProgress { text: waiting, ..RequestProgress::local(ProgressPhase::Waiting, 0, None) };
@@ -186,7 +186,7 @@ pub(crate) fn peers(engine: &Engine, counters: &SwarmCounters, now: Now) -> Peer
         let mut addresses = vec![view.session.address.clone()];
         addresses.extend(view.addresses.into_iter().filter(|address| *address != view.session.address));
         let hello = view.session.hello.as_ref();
-        let [control_in, control_out] = counters.control_of(&view.peer);
+        let [control_in, control_out] = counters.control_bytes(&view.peer);
         PeerRow {
             peer_id: view.peer,
             addresses,

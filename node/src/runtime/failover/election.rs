@@ -178,7 +178,7 @@ async fn acquire(
         (None, None) => return Err(OpenError::NoRepository(config.data_dir.clone()).into()),
     };
     let bucket = Arc::new(Bucket::open(&address, &config.data_dir)?);
-    bucket.require_conditions(PROBE_PATH).await?;
+    bucket.check_conditional_writes(PROBE_PATH).await?;
     loop {
         let found = bucket.read(BACKUP_PATH, MAX_BACKUP_BYTES).await?;
         let etag = found.as_ref().map(|found| found.etag.clone());

@@ -63,7 +63,7 @@ pub(crate) fn recover(
 }
 
 /// Returns the releases that once passed probation in `directory` and are still on disk.
-pub(crate) fn kept(state: &StateDb, directory: &Path) -> Result<Vec<InstalledRelease>, StateError> {
+pub(crate) fn kept_releases(state: &StateDb, directory: &Path) -> Result<Vec<InstalledRelease>, StateError> {
     Ok(present(&InstallDir::new(directory), state.releases(directory)?.kept).collect())
 }
 

@@ -24,13 +24,13 @@ use crate::runtime::startup::open::wall_clock;
 /// Warnings about a seed's keys and metadata, for `status`.
 pub(crate) fn key_warnings(keys: &KeyStore, trusted: &TrustedMetadata) -> Vec<String> {
     let mut findings = FindingList::default();
-    doctor::offline_keys(keys, trusted, &mut findings);
+    doctor::check_offline_keys(keys, trusted, &mut findings);
     doctor::check_expiry(keys, trusted, wall_clock(), &mut findings);
-    [missing_keys(keys, trusted), warning_texts(findings)].concat()
+    [missing_key_warnings(keys, trusted), warning_texts(findings)].concat()
 }
 
 /// A message with advice for each online key that the seed needs and does not have.
-pub(crate) fn missing_keys(keys: &KeyStore, trusted: &TrustedMetadata) -> Vec<String> {
+pub(crate) fn missing_key_warnings(keys: &KeyStore, trusted: &TrustedMetadata) -> Vec<String> {
     let online = trusted.signed_roles().into_iter().filter(is_online);
     let missing = |role: RoleName| keys.require(&role, &trusted.signers(&role)?).err();
     online.filter_map(missing).map(|error| error.to_string()).collect()

@@ -50,7 +50,7 @@ use crate::publisher::publisher_keys::PublisherKeys;
 use crate::publisher::{self, PreparedRelease, PublishError};
 use crate::runtime::Runtime;
 use crate::runtime::api::calls::{CallHandler, CallResult, failure};
-use crate::runtime::api::views::fetching as fetching_progress;
+use crate::runtime::api::views::fetch_progress as fetching_progress;
 use crate::runtime::event_loop::EventLoop;
 use crate::runtime::install::journal::PersistResult;
 use crate::runtime::startup::open::wall_clock;
@@ -126,7 +126,11 @@ impl CallHandler {
         let keys = blocking(move || PublisherKeys::at(&path, file)).await.map_err(|cause| {
             failure(cause).with_hint("name a private key file in PEM form, or a directory of such files")
         })?;
-        Ok(if let Some(unlock) = self.event_loop.unlock.get() { keys.with_passphrases(unlock.clone()) } else { keys })
+        Ok(if let Some(unlock) = self.event_loop.passphrases.get() {
+            keys.with_passphrases(unlock.clone())
+        } else {
+            keys
+        })
     }
 
     async fn publisher(&self, key: Option<PathBuf>, file: Option<File>) -> Result<PublishSession, ErrorBody> {
@@ -206,7 +210,7 @@ type ReleaseToSign = (Arc<PreparedRelease>, Arc<PublishRequest>);
 impl PublishSession {
     async fn publish(self, request: PublishRequest, release: Option<File>) -> CallResult {
         let request = Arc::new(request);
-        let view = self.ready(request.dry_run).await?;
+        let view = self.wait_for_seed(request.dry_run).await?;
         let prepared = self.pack(&request, release, view.clone()).await?;
         if request.dry_run || prepared.is_published {
             let mut response = publish_view(&request, &prepared, None);
@@ -246,7 +250,7 @@ impl PublishSession {
         response.rollout = rollout;
         response.warnings.extend(warnings);
         if self.event_loop.is_seed()
-            && let Ok(view) = self.ready(true).await
+            && let Ok(view) = self.wait_for_seed(true).await
         {
             let storage = self.event_loop.storage.clone();
             response.warnings.extend(blocking(move || ceremony::expiry_warnings(&storage.keys, &view.trusted)).await);
@@ -257,7 +261,7 @@ impl PublishSession {
     async fn retire(self, request: RetireRequest) -> CallResult {
         let product = &request.product;
         if request.dry_run {
-            let view = self.ready(true).await?;
+            let view = self.wait_for_seed(true).await?;
             return Ok(ApiResponse::Retire(retire::retire_view(
                 product,
                 &retire::paths(&request, &view)?,
@@ -266,7 +270,7 @@ impl PublishSession {
             )));
         }
         let done = self.sign_and_submit(product, None, |view| retire::paths(&request, view)).await?;
-        let view = self.ready(false).await?;
+        let view = self.wait_for_seed(false).await?;
         Ok(ApiResponse::Retire(retire::retire_view(product, &done.1, &view, Some(done.0))))
     }
 
@@ -323,7 +327,7 @@ impl PublishSession {
         if request.no_patches || !prepared.may_have_patches() {
             return Ok((Vec::new(), Vec::new()));
         }
-        let view = self.ready(false).await?;
+        let view = self.wait_for_seed(false).await?;
         if is_listed(&prepared.release, &view) {
             return Ok((Vec::new(), Vec::new()));
         }
@@ -386,7 +390,7 @@ impl PublishSession {
     ) -> Result<(u64, Vec<String>), ErrorBody> {
         // Every retry means that another publication succeeded. So the loop ends, however many publishers there are.
         loop {
-            let view = self.ready(false).await?;
+            let view = self.wait_for_seed(false).await?;
             if new.as_ref().is_some_and(|(prepared, _)| is_listed(&prepared.release, &view)) {
                 return Ok((view.timestamp_version(), Vec::new()));
             }

@@ -79,7 +79,8 @@ impl Runtime {
         // A seed's claim to have newer metadata is unverified, so the wait is bounded: the version of the role decides
         // in the end.
         let is_current = !readiness.is_behind || waited > CATCH_UP_TIMEOUT;
-        if let Some(view) = self.engine.catalog().filter(|_| readiness.is_complete && readiness.seeds > 0 && is_current)
+        if let Some(view) =
+            self.engine.catalog().filter(|_| readiness.has_all_metadata && readiness.seeds > 0 && is_current)
         {
             return ControlFlow::Break(Ok(view.clone()));
         }
@@ -138,7 +139,7 @@ impl Runtime {
 
 impl PublishSession {
     /// Waits for a seed that can publish. Returns the current catalog, on which the publication builds.
-    pub(crate) async fn ready(&self, dry_run: bool) -> Result<Arc<CatalogView>, ErrorBody> {
+    pub(crate) async fn wait_for_seed(&self, dry_run: bool) -> Result<Arc<CatalogView>, ErrorBody> {
         if self.event_loop.is_seed() {
             let querying = self.event_loop.query(move |runtime| {
                 let view = if dry_run { runtime.own_catalog() } else { runtime.catalog_to_sign() };

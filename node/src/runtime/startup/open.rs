@@ -256,12 +256,12 @@ impl NodeStorage {
                     self.metadata.put(name, bytes)?;
                     if name == "timestamp.json" && self.ticket.is_none() {
                         // The timestamp was signed elsewhere, and is the trusted one from now on.
-                        self.metadata.mark_foreign()?;
+                        self.metadata.mark_signed_elsewhere()?;
                     }
                 }
                 SaveItem::Target { sha256, bytes } => self.store.targets().put(sha256, bytes)?,
                 SaveItem::Original => self.metadata.mark_original()?,
-                SaveItem::Memory(learned) => self.state.learn(learned)?,
+                SaveItem::Memory(learned) => self.state.put_learned(learned)?,
             }
         }
         Ok(())

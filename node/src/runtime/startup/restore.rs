@@ -196,7 +196,7 @@ pub(crate) fn restore(
         artifacts: worker::stored_artifacts(storage),
         subscriptions,
         peers: storage.state.known_peers()?,
-        memory: storage.state.memory()?,
+        memory: storage.state.metadata_memory()?,
         bans: storage.state.bans()?,
         membership: storage.state.membership()?,
     };

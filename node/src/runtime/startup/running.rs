@@ -71,7 +71,7 @@ impl RunningNode {
 
     /// Sets the source of passphrases for publishers' keys. Calls after the first are ignored.
     pub(crate) fn set_passphrases(&self, unlock: Arc<dyn PassphraseProvider>) {
-        let _ = self.event_loop.unlock.set(unlock);
+        let _ = self.event_loop.passphrases.set(unlock);
     }
 
     /// Applies new limits, budgets and maintenance windows. All other settings need a restart.

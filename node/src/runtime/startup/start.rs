@@ -162,12 +162,14 @@ async fn load(config: &mut NodeConfig, is_online: bool, stop: &CancellationToken
     let (mut engine, mut effects) =
         restore::restore(config, &storage, has_bucket, subscriptions, &web_seeds, peer_id.clone(), now)?;
     for one in &faulty {
-        engine.refuse_product(one.product.clone(), one.channel.clone(), one.reason.clone().unwrap_or_default());
+        engine.on_subscribe_failed(one.product.clone(), one.channel.clone(), one.reason.clone().unwrap_or_default());
     }
     effects.extend(faulty.iter().filter_map(|one| Some(alarm(Some(one.product.clone()), one.reason.clone()?))));
     if let Some(view) = engine.catalog().filter(|_| is_online && config.role == NodeRole::Seed) {
         storage.keys.check_online(&view.trusted)?;
-        effects.extend(ceremony::missing_keys(&storage.keys, &view.trusted).into_iter().map(|text| alarm(None, text)));
+        effects.extend(
+            ceremony::missing_key_warnings(&storage.keys, &view.trusted).into_iter().map(|text| alarm(None, text)),
+        );
     }
     effects.extend(lease.as_ref().and_then(LeaderLease::failover_notice).map(|text| alarm(None, text)));
     let lease = lease.map(Arc::new);

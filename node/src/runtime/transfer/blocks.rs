@@ -23,9 +23,9 @@ impl StoreBlocks {
         let written = artifact.write_block_from(received.from, received.block, received.bytes);
         let (outcome, misbehaving) = written.map_err(|error| error.to_string())?;
         let outcome = match outcome {
-            BlockOutcome::Duplicate => {
-                artifact.held_at(received.block.offset).map_or(BlockOutcome::Duplicate, BlockOutcome::AlreadyVerified)
-            }
+            BlockOutcome::Duplicate => artifact
+                .verified_piece_at(received.block.offset)
+                .map_or(BlockOutcome::Duplicate, BlockOutcome::AlreadyVerified),
             outcome => outcome,
         };
         let is_save_due = matches!(outcome, BlockOutcome::PieceVerified(_)) && artifact.is_checkpoint_due();

@@ -73,7 +73,7 @@ impl CallHandler {
                 if runtime.engine.has_artifact(&artifact) {
                     ControlFlow::Break(Ok(()))
                 } else {
-                    ControlFlow::Continue(views::fetching(&runtime.engine, &artifact))
+                    ControlFlow::Continue(views::fetch_progress(&runtime.engine, &artifact))
                 }
             };
             event_loop.poll_until_done(&self.reply, poll).await?;

@@ -92,7 +92,7 @@ fn artifact(engine: &Engine, transfer: &Transfer, http: &UploadThrottle) -> Arti
         bytes_reused: reused_bytes(engine, transfer),
         bytes_duplicate: counts.duplicate,
         bytes_rejected: counts.rejected,
-        bytes_sent_http: http.sent_of(&transfer.artifact),
+        bytes_sent_http: http.sent_for_target(&transfer.artifact),
         bytes_sent: counts.sent,
         bytes_sent_first: counts.sent_first,
         sources: sources(engine, engine.fetch().sources(&transfer.artifact)),
@@ -101,8 +101,9 @@ fn artifact(engine: &Engine, transfer: &Transfer, http: &UploadThrottle) -> Arti
 
 /// Lists every artifact with any traffic: active transfers first, then by bytes transferred, most first.
 pub(crate) fn artifacts(engine: &Engine, http: &UploadThrottle) -> Vec<ArtifactView> {
-    let bytes =
-        |transfer: &Transfer| transfer.counts.received() + transfer.counts.sent + http.sent_of(&transfer.artifact);
+    let bytes = |transfer: &Transfer| {
+        transfer.counts.received() + transfer.counts.sent + http.sent_for_target(&transfer.artifact)
+    };
     let mut moved: Vec<(bool, u64, Transfer)> =
         engine.fetch().views().into_iter().map(|transfer| (transfer.active, bytes(&transfer), transfer)).collect();
     moved.retain(|(active, bytes, _)| *active || *bytes > 0);

@@ -100,11 +100,11 @@ impl ArtifactHandle {
     /// held or are corrupt.
     pub(crate) fn check(&self, range: &Range<u64>) -> Result<(), StoreError> {
         let _present = self.ensure_present()?;
-        self.ensure_verified(self.held_in(range)?)
+        self.ensure_verified(self.require_held(range)?)
     }
 
     /// Returns the indices of the pieces that the byte `range` overlaps. Fails unless all those pieces are held.
-    pub(super) fn held_in(&self, range: &Range<u64>) -> Result<RangeInclusive<u32>, StoreError> {
+    pub(super) fn require_held(&self, range: &Range<u64>) -> Result<RangeInclusive<u32>, StoreError> {
         let pieces = || {
             let last = range.end.checked_sub(1).filter(|last| *last >= range.start)?;
             Some(self.manifest.piece_at(range.start)?.get()..=self.manifest.piece_at(last)?.get())
@@ -223,7 +223,9 @@ impl ArtifactHandle {
     /// it.
     fn recover_piece(&self, piece: PieceIndex, buffer: &mut Vec<u8>) -> Result<(), StoreError> {
         let in_piece = self.leaves_in(piece);
-        let Some(guard) = self.claim(&LeafRange { piece, in_piece, range: 0..in_piece })? else { return Ok(()) };
+        let Some(guard) = self.claim(&LeafRange { piece, piece_leaves: in_piece, range: 0..in_piece })? else {
+            return Ok(());
+        };
         if guard.runs.first() != Some(&(0..in_piece)) || !self.read_and_verify(piece, buffer).unwrap_or(false) {
             return Ok(());
         }

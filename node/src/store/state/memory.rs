@@ -20,7 +20,7 @@ const FLOORS: &str = "floors";
 impl StateDb {
     /// Loads the permanent facts learned from signed metadata: known targets, security floors and the latest signing
     /// time.
-    pub(crate) fn memory(&self) -> Result<MetadataMemory, StateError> {
+    pub(crate) fn metadata_memory(&self) -> Result<MetadataMemory, StateError> {
         let query = "SELECT path, entry FROM seen_targets";
         let targets =
             self.rows(query, [], |row| Ok((row.get("path")?, from_json(&row.get::<_, String>("entry")?)?)))?;
@@ -31,7 +31,7 @@ impl StateDb {
 
     /// Stores the facts learned from a verified metadata set, in one transaction. The entry of a target that is already
     /// known is not changed.
-    pub(crate) fn learn(&self, learned: &LearnedFacts) -> Result<(), StateError> {
+    pub(crate) fn put_learned(&self, learned: &LearnedFacts) -> Result<(), StateError> {
         self.write(|transaction| {
             let mut statement = transaction.prepare_cached(
                 "INSERT INTO seen_targets (path, entry) VALUES (?1, ?2) ON CONFLICT (path) DO NOTHING",

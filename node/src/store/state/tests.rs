@@ -267,21 +267,21 @@ fn facts_from_a_set_survive_a_restart_and_a_target_never_changes() {
         floors: vec![(product("editor"), floor(3, 1)), (product("kiosk"), floor(1, 1))],
         signed_at: Some(at(7)),
     };
-    database.learn(&learned).expect("kept");
+    database.put_learned(&learned).expect("kept");
     let more = LearnedFacts {
         targets: vec![(path.clone(), Digest::of(b"second"))],
         floors: vec![(product("editor"), floor(4, 2))],
         signed_at: Some(at(9)),
     };
-    database.learn(&more).expect("kept");
+    database.put_learned(&more).expect("kept");
     drop(database);
     let database = StateDb::open(&directory.path().join("state.db")).expect("opened");
-    let memory = database.memory().expect("read");
+    let memory = database.metadata_memory().expect("read");
     assert_eq!(memory.targets, [(path, Digest::of(b"first"))].into());
     assert_eq!(memory.floors, [(product("editor"), floor(4, 2)), (product("kiosk"), floor(1, 1))].into());
     assert_eq!(memory.clock.remembered, Some(at(9)));
     database.forget_signed_at().expect("forgotten");
-    assert_eq!(database.memory().expect("read").clock.remembered, None);
+    assert_eq!(database.metadata_memory().expect("read").clock.remembered, None);
 }
 
 #[test]

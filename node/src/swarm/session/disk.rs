@@ -44,7 +44,7 @@ pub(super) struct BufferedBlock {
     pub(super) buffer: BlockBuffer,
     /// Delays the end of the session until the engine has the block's outcome.
     #[expect(dead_code, reason = "it is only dropped")]
-    pub(super) unreported: TaskTrackerToken,
+    pub(super) session_guard: TaskTrackerToken,
 }
 
 impl BufferedBlock {
@@ -178,7 +178,7 @@ mod tests {
             artifact: Digest::ZERO,
             block: BlockRange { offset: 0, length: LEAF_BYTES },
             buffer: lane.acquire(LEAF_BYTES as usize).now_or_never().expect("nobody else has one"),
-            unreported: TaskTracker::new().token(),
+            session_guard: TaskTracker::new().token(),
         }
     }
 

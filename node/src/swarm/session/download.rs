@@ -50,7 +50,13 @@ pub(super) async fn run(
                     receive(context, handle, &mut stream, buffer.bytes_mut(header.block.length as usize)).await;
                 if received.is_ok() {
                     let (from, unreported) = (Arc::clone(handle), unreported.token());
-                    context.disk.store(BufferedBlock { from, artifact, block: header.block, buffer, unreported });
+                    context.disk.store(BufferedBlock {
+                        from,
+                        artifact,
+                        block: header.block,
+                        buffer,
+                        session_guard: unreported,
+                    });
                     // Let other tasks run between two blocks.
                     yield_now().await;
                 }

@@ -86,7 +86,7 @@ impl ActiveLimits {
         let cap = self.current.upload.bytes_per_second;
         HttpLimit {
             bytes_per_second: cap.map(|cap| if self.is_saturated { cap.div_ceil(2) } else { cap }),
-            exempt_next_to: self.limits.lan_exempt.then(|| self.own_ips.clone()),
+            exempt_lans: self.limits.lan_exempt.then(|| self.own_ips.clone()),
         }
     }
 

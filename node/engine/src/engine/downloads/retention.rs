@@ -138,7 +138,7 @@ impl Engine {
 
     /// The current metadata, if removals may be based on it: it is complete, free of contradictions and, on a seed,
     /// fully readable.
-    pub(crate) fn sound_catalog(&self) -> Option<&Arc<CatalogView>> {
+    pub(crate) fn catalog_for_removal(&self) -> Option<&Arc<CatalogView>> {
         // A seed may have the only copy of a release that only a later version of Updraft can read.
         let is_readable = |view: &CatalogView| !self.config.is_seed || view.refused.is_empty();
         let is_sound = |view: &&Arc<CatalogView>| {
@@ -149,7 +149,7 @@ impl Engine {
 
     /// Every stored artifact, with the reason for retaining it.
     pub fn inventory(&self) -> Vec<InventoryEntry> {
-        let view = self.sound_catalog();
+        let view = self.catalog_for_removal();
         // An artifact that awaits repair counts as complete, so it keeps its reason to stay.
         let is_whole =
             |artifact: &Digest| self.fetch.is_complete(artifact) || self.retention.damaged.contains_key(artifact);
@@ -190,7 +190,7 @@ impl Engine {
 
     /// Evicts artifacts that only other nodes need, oldest first, to free `bytes` for a wanted one. A seed evicts
     /// nothing.
-    pub(crate) fn evict_copies(&mut self, bytes: u64) {
+    pub(crate) fn evict_cached(&mut self, bytes: u64) {
         let is_copy = |stored: &InventoryEntry| {
             matches!(stored.need, None | Some(Need::Installed | Need::Previous | Need::Spare | Need::Patch))
                 && self.wanted.get(&stored.artifact).is_none()

@@ -118,7 +118,7 @@ impl Engine {
     /// Whether this node is transient: it follows no product and never will, and connects only to publish a release or
     /// to query.
     pub(crate) fn is_transient(&self) -> bool {
-        let follows = !self.subscriptions.is_empty() || self.assigned.has_refused();
+        let follows = !self.subscriptions.is_empty() || self.assigned.has_failed_product();
         !self.config.is_seed && !self.config.installs_assigned && !follows
     }
 
@@ -333,7 +333,7 @@ impl Engine {
     /// Returns whether a neighbour's rate limit allows one more head, and counts the head. Heads are limited because
     /// each costs a signature verification.
     fn allow_head(&mut self, peer: &PeerId, now: Now) -> bool {
-        let is_allowed = self.peers.session_mut(peer).is_none_or(|session| session.heads.take(1, now.mono_ms));
+        let is_allowed = self.peers.session_mut(peer).is_none_or(|session| session.head_limit.take(1, now.mono_ms));
         self.limited.heads += u64::from(!is_allowed);
         is_allowed
     }

@@ -59,7 +59,7 @@ pub(crate) struct AssignmentState {
 
 impl AssignmentState {
     /// Whether this machine's own settings name a product that the node could not subscribe to.
-    pub(crate) fn has_refused(&self) -> bool {
+    pub(crate) fn has_failed_product(&self) -> bool {
         !self.refused.is_empty()
     }
 }
@@ -224,7 +224,7 @@ impl Engine {
         let is_fresh = |view: &CatalogView| {
             matches!(view.trusted.role_freshness(&RoleName::channels(), now.wall), Freshness::Fresh { .. })
         };
-        self.sound_catalog().is_some_and(|view| view.has_all_channels() && is_fresh(view))
+        self.catalog_for_removal().is_some_and(|view| view.has_all_channels() && is_fresh(view))
             && self.clock(now).is_trusted()
             && self.windows.at(now.wall).open
     }
@@ -267,7 +267,7 @@ impl Engine {
 
     /// Records that the node could not subscribe to a product from this machine's own settings. The seed learns of it
     /// in the status report.
-    pub fn refuse_product(&mut self, product: Product, channel: Channel, reason: String) {
+    pub fn on_subscribe_failed(&mut self, product: Product, channel: Channel, reason: String) {
         self.assigned.refused.push((product, channel, reason));
     }
 

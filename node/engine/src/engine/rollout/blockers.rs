@@ -70,7 +70,7 @@ impl BlockerTracker {
 
 impl Engine {
     /// Raises an alarm for machines that have been unable to update for too long, once for each.
-    pub(crate) fn emit_blockers(&mut self) {
+    pub(crate) fn emit_blocker_alarms(&mut self) {
         let overdue = std::mem::take(&mut self.blockers.overdue);
         let name =
             |peer: &PeerId| if *peer == self.config.me { "this machine".to_owned() } else { self.machine_name(peer) };

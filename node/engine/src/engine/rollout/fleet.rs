@@ -205,7 +205,7 @@ impl Engine {
             self.fleet.registry.update(&connected, now.wall);
         }
         self.count_machines(now);
-        self.emit_blockers();
+        self.emit_blocker_alarms();
         if self.config.is_seed {
             self.check_missing(now);
             let changes = self.fleet.registry.take_changes(WRITE_BATCH_NODES);

@@ -28,7 +28,7 @@ impl Engine {
             self.push(SwarmEffect::RespondMeta { channel, response: MetaResponse::Refused { reason } });
             return;
         }
-        let granted = self.peers.session_mut(peer).is_some_and(|session| session.requests.take(1, now.mono_ms));
+        let granted = self.peers.session_mut(peer).is_some_and(|session| session.request_limit.take(1, now.mono_ms));
         if !granted {
             self.limited.requests += 1;
             let reason = "too many requests; ask others, or again in a moment".to_owned();

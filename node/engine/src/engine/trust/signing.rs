@@ -91,7 +91,7 @@ impl Engine {
 
     /// Marks the data directory of this seed as a restored copy. The seed does not know what was signed after the copy
     /// was made, so it signs nothing until a peer has responded or the operator vouches for the metadata.
-    pub(crate) fn distrust_metadata(&mut self, now: Now) {
+    pub(crate) fn mark_restored(&mut self, now: Now) {
         let own = self.versions();
         self.distrust_revoked();
         self.startup_sync.mark_restored(own, self.config.adopt_wait_ms, now.mono_ms);

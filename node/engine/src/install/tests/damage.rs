@@ -4,7 +4,7 @@ use super::*;
 use crate::io::{TreeDamage, TreeInspection};
 
 fn found(text: Option<&str>) -> TreeInspection {
-    let damage = text.map(|text| TreeDamage { is_gone: false, text: text.to_owned() });
+    let damage = text.map(|text| TreeDamage { is_fatal: false, text: text.to_owned() });
     TreeInspection { damage, ..TreeInspection::default() }
 }
 

@@ -25,7 +25,7 @@ fn seen(peers: &mut PeerManager, by: u8, address: &str) -> Vec<(String, bool)> {
 
 /// The addresses that this node announces after the router's response.
 fn forwarded(peers: &mut PeerManager, address: &str) -> Vec<(String, bool)> {
-    announced(|effects| peers.set_forwarded(Ok(address.to_owned()), effects))
+    announced(|effects| peers.set_port_mapping(Ok(address.to_owned()), effects))
 }
 
 fn announced(call: impl FnOnce(&mut Vec<Effect>)) -> Vec<(String, bool)> {

@@ -20,7 +20,7 @@ pub struct ByteCounts {
     /// Bytes of verified pieces that came from web seeds.
     pub from_web_seeds: u64,
     /// Received bytes of pieces that are still incomplete, and so not yet verified.
-    pub unproven: u64,
+    pub unverified: u64,
     /// Received bytes that were already stored, or whose request had been cancelled.
     pub duplicate: u64,
     /// Bytes of corrupt pieces.
@@ -39,7 +39,7 @@ impl ByteCounts {
             from_seed: self.from_seed + other.from_seed,
             from_peers: self.from_peers + other.from_peers,
             from_web_seeds: self.from_web_seeds + other.from_web_seeds,
-            unproven: self.unproven + other.unproven,
+            unverified: self.unverified + other.unverified,
             duplicate: self.duplicate + other.duplicate,
             rejected: self.rejected + other.rejected,
             sent: self.sent + other.sent,
@@ -54,7 +54,7 @@ impl ByteCounts {
 
     /// Bytes of all requested blocks that arrived.
     pub fn received(&self) -> u64 {
-        self.useful() + self.unproven + self.duplicate + self.rejected
+        self.useful() + self.unverified + self.duplicate + self.rejected
     }
 }
 
@@ -80,14 +80,14 @@ pub(super) struct ByteAccount {
 impl ByteAccount {
     /// Counts the bytes of a newly stored block as `unproven`, until its piece is verified or rejected.
     pub(super) fn on_stored(&mut self, piece: u32, from: &PeerId, class: PeerClass, bytes: u64) {
-        self.counts.unproven += bytes;
+        self.counts.unverified += bytes;
         self.parts.entry(piece).or_default().push(UnprovenBlock { from: from.clone(), class, bytes });
     }
 
     /// Moves the bytes of a newly verified piece from `unproven` to the counters of their senders.
     pub(super) fn on_verified(&mut self, piece: u32) {
         for UnprovenBlock { from, class, bytes } in self.parts.remove(&piece).unwrap_or_default() {
-            self.counts.unproven -= bytes;
+            self.counts.unverified -= bytes;
             if class.is_web_seed {
                 self.counts.from_web_seeds += bytes;
             } else if class.is_seed {
@@ -109,7 +109,7 @@ impl ByteAccount {
     /// Counts the stored blocks of a corrupt piece as rejected.
     pub(super) fn on_rejected(&mut self, piece: u32) {
         let bytes: u64 = self.parts.remove(&piece).unwrap_or_default().iter().map(|part| part.bytes).sum();
-        self.counts.unproven -= bytes;
+        self.counts.unverified -= bytes;
         self.counts.rejected += bytes;
     }
 }
@@ -131,9 +131,9 @@ mod tests {
         account.on_stored(3, &peer(1), SEED, 100);
         account.on_stored(3, &peer(2), PEER, 10);
         account.on_stored(4, &peer(2), PEER, 1);
-        assert_eq!(account.counts, ByteCounts { unproven: 111, ..ByteCounts::default() });
+        assert_eq!(account.counts, ByteCounts { unverified: 111, ..ByteCounts::default() });
         account.on_rejected(3);
-        assert_eq!(account.counts, ByteCounts { unproven: 1, rejected: 110, ..ByteCounts::default() });
+        assert_eq!(account.counts, ByteCounts { unverified: 1, rejected: 110, ..ByteCounts::default() });
         assert!(account.sources.is_empty(), "nobody sent anything useful yet");
         account.on_stored(3, &peer(1), SEED, 110);
         account.on_verified(3);

@@ -59,7 +59,7 @@ impl WebSeedFallback {
     }
 
     /// Whether the fallback is active, so that pieces may be requested from web seeds.
-    pub(super) fn is_open(&self) -> bool {
+    pub(super) fn is_active(&self) -> bool {
         self.is_open
     }
 

@@ -140,7 +140,7 @@ impl SiteLocality {
         self.uses_seeds = !link_is_full || far().all(|peer| peer.class.is_seed || peer.have.ones() == 0);
         // Wait longer on a full link: more requests would only add to its queue.
         let longer_ms = Tuning::IDLE_TIMEOUT_MS.max((Tuning::SLOW_FACTOR * lag_ms).min(Tuning::MAX_TIMEOUT_MS));
-        let announced_ms = self.site_fetches.announced_ms();
+        let announced_ms = self.site_fetches.last_intent_ms();
         let timed_out = |since_ms: u64| {
             let last_sign_ms = since_ms.max(announced_ms.min(since_ms + longer_ms));
             now_ms.saturating_sub(last_sign_ms) >= timeout_ms

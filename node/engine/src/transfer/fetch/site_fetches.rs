@@ -63,7 +63,7 @@ impl SiteFetches {
     }
 
     /// Time at which another node of this site last announced that it downloads a piece.
-    pub(super) fn announced_ms(&self) -> u64 {
+    pub(super) fn last_intent_ms(&self) -> u64 {
         self.announced_ms
     }
 

@@ -189,7 +189,7 @@ impl SuperSeeding {
 
     /// Removes `block` from the accepted requests of `peer`. Returns whether the block was a first upload or a repeat;
     /// `None` if there was no such request.
-    pub(super) fn take_grant(&mut self, peer: &PeerId, block: BlockRange) -> Option<SendKind> {
+    pub(super) fn take_accepted(&mut self, peer: &PeerId, block: BlockRange) -> Option<SendKind> {
         let due = self.recipients.get_mut(peer)?.due.remove(&block)?;
         self.due_repeats -= due.repeat_bytes(block);
         Some(due)
@@ -207,7 +207,7 @@ impl SuperSeeding {
         self.initial.on_have();
         recipient.last_have_ms = now_ms;
         if manifest.index(piece).is_some_and(|index| recipient.bytes_of(manifest, index) == 0) {
-            recipient.reached_ms = now_ms;
+            recipient.peer_piece_ms = now_ms;
             recipient.reach = PeerReach::Connected;
         }
         let was_open = recipient.open.remove(&piece).is_some();
@@ -234,7 +234,7 @@ impl SuperSeeding {
         // Not every copy begins with a revealed piece: a neighbour may request pieces without announcing that it wants
         // them.
         self.initial.begin(now_ms);
-        let due = self.take_grant(peer, block);
+        let due = self.take_accepted(peer, block);
         let Some(recipient) = self.recipients.get_mut(peer) else { return };
         recipient.sent.add(manifest, index, block.length);
         if !recipient.wants {
@@ -365,7 +365,7 @@ impl SuperSeeding {
         let start = rng.random_range(0..context.manifest.piece_count());
         let mut best: Option<(u32, bool, u32)> = None;
         for piece in context.have.without(have, start) {
-            let is_unique = self.is_unique(piece, context) || self.is_stranded(piece, &dead_ends, context);
+            let is_unique = self.is_only_source(piece, context) || self.is_stranded(piece, &dead_ends, context);
             if !is_unique && !may_repeat {
                 continue;
             }
@@ -383,7 +383,7 @@ impl SuperSeeding {
             }
         }
         let (copies, _, piece) = best?;
-        if copies == 0 && !dead_ends.is_empty() && !self.is_unique(piece, context) {
+        if copies == 0 && !dead_ends.is_empty() && !self.is_only_source(piece, context) {
             let dead_ends: Vec<PeerId> = dead_ends.into_iter().map(|(peer, _)| peer.clone()).collect();
             for peer in dead_ends {
                 self.recipients.get_mut(&peer)?.reach = PeerReach::Isolated;

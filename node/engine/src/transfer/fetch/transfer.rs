@@ -307,7 +307,7 @@ impl ArtifactTransfer {
     /// Records that a block that `peer` requested will not be sent.
     pub(super) fn upload_cancelled(&mut self, peer: &PeerId, block: BlockRange) {
         if let Some(super_seeding) = &mut self.super_seeding {
-            super_seeding.take_grant(peer, block);
+            super_seeding.take_accepted(peer, block);
         }
     }
 

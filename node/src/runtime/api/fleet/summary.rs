@@ -21,7 +21,8 @@ type StatusCounts = BTreeMap<Arc<StatusGroup>, u64>;
 pub(super) fn channels(counters: &FleetCounters) -> Vec<FleetChannel> {
     let followed = counters.channels.iter().filter(|(_, count)| !count.groups.is_empty());
     let summary = followed.map(|(followed, count)| {
-        let (counts, reasons, installed) = (counts(&count.groups), reasons(&count.groups), curve(&count.installed));
+        let (counts, reasons, installed) =
+            (counts(&count.groups), reasons(&count.groups), install_curve(&count.installed));
         FleetChannel { product: followed.0.clone(), channel: followed.1.clone(), counts, reasons, installed }
     });
     summary.collect()
@@ -60,7 +61,7 @@ pub(super) fn reasons(kinds: &StatusCounts) -> Vec<ReasonRow> {
 }
 
 /// The cumulative number of installs over time, reduced to a few points.
-pub(super) fn curve(installed: &BTreeMap<UtcTime, u64>) -> Vec<(UtcTime, u64)> {
+pub(super) fn install_curve(installed: &BTreeMap<UtcTime, u64>) -> Vec<(UtcTime, u64)> {
     let all: u64 = installed.values().sum();
     let step = all.div_ceil(MAX_POINTS).max(1);
     let (mut points, mut sum, mut next) = (Vec::new(), 0, 1);

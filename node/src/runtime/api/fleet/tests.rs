@@ -166,7 +166,7 @@ fn a_channel_is_summed_up() {
         [(MachineState::Failed, 1), (MachineState::Waiting, 5)]
     );
     assert_eq!((reasons[1].opens_first, reasons[1].opens_last), (Some(at(60)), Some(at(90))));
-    assert_eq!(summary::curve(&[(at(1), 2), (at(3), 1)].into()), [(at(1), 2), (at(3), 3)]);
-    let points = summary::curve(&(0..1_000).map(|second| (at(second), 1)).collect());
+    assert_eq!(summary::install_curve(&[(at(1), 2), (at(3), 1)].into()), [(at(1), 2), (at(3), 3)]);
+    let points = summary::install_curve(&(0..1_000).map(|second| (at(second), 1)).collect());
     assert!(points.len() <= 62 && points.last() == Some(&(at(999), 1_000)), "{points:?}");
 }

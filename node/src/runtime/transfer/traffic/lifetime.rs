@@ -131,7 +131,7 @@ impl Runtime {
             TrafficSample { all: super::totals(&self.engine, &self.counters, http), artifacts: BTreeMap::new() };
         for transfer in self.engine.fetch().views() {
             counters.artifacts.entry(transfer.artifact).or_default().0 =
-                transfer.counts.sent + http.sent_of(&transfer.artifact);
+                transfer.counts.sent + http.sent_for_target(&transfer.artifact);
         }
         for (artifact, begun) in self.engine.installs_begun() {
             counters.artifacts.entry(*artifact).or_default().1 = *begun;

@@ -22,7 +22,7 @@ impl SuperSeeding {
 
     /// Whether no neighbour has `piece` or is getting it from this node. Another seed counts as having the piece only
     /// after this node has also sent it once.
-    pub(super) fn is_unique(&self, piece: u32, context: &SeedingContext<'_>) -> bool {
+    pub(super) fn is_only_source(&self, piece: u32, context: &SeedingContext<'_>) -> bool {
         let is_out = |index| context.sent_bytes.of(index) >= u64::from(context.manifest.length_of(index));
         let has_left = context.manifest.index(piece).is_some_and(is_out);
         let holders = if has_left { context.availability.all(piece) } else { context.availability.peers(piece) };
@@ -68,7 +68,7 @@ impl SuperSeeding {
                 || self.is_starving(recipient, now_ms)
                 || self.initial.allows_repeats();
         }
-        now_ms.saturating_sub(recipient.reached_ms) >= self.pace.timeout_ms(Tuning::ISOLATION_TIMEOUT_MS)
+        now_ms.saturating_sub(recipient.peer_piece_ms) >= self.pace.timeout_ms(Tuning::ISOLATION_TIMEOUT_MS)
             && !recipient.had_two_copies(context.manifest)
     }
 
@@ -101,7 +101,7 @@ impl SuperSeeding {
         let due = if serves_all {
             // Without reveals, every block counts against the budget.
             SendKind::Repeat
-        } else if !had && (is_open || self.is_unique(piece, context)) {
+        } else if !had && (is_open || self.is_only_source(piece, context)) {
             SendKind::First
         } else if was_revealed() || self.may_repeat(recipient, context) {
             SendKind::Repeat

@@ -70,7 +70,7 @@ pub(super) struct SeedRecipient {
     /// Time at which the neighbour last announced a piece, or began to want pieces.
     pub(super) last_have_ms: u64,
     /// Time at which the neighbour last announced a piece that it got from another peer, or else began to want pieces.
-    pub(super) reached_ms: u64,
+    pub(super) peer_piece_ms: u64,
     pub(super) reach: PeerReach,
     pub(super) sent: SentBytes,
     /// Whether the neighbour has ever announced the whole artifact. If so, every block sent to it counts as a repeat.
@@ -92,7 +92,7 @@ impl SeedRecipient {
             confirmed_ms: 0,
             response: ResponseTime::default(),
             last_have_ms: 0,
-            reached_ms: 0,
+            peer_piece_ms: 0,
             reach: PeerReach::Unknown,
             sent: SentBytes::default(),
             had_all: false,
@@ -104,7 +104,7 @@ impl SeedRecipient {
     /// Resets the state when the neighbour begins to want pieces.
     pub(super) fn begin(&mut self, position: u64, now_ms: u64) {
         (self.wants, self.is_slow, self.position) = (true, false, position);
-        (self.confirmed_ms, self.last_have_ms, self.reached_ms) = (now_ms, now_ms, now_ms);
+        (self.confirmed_ms, self.last_have_ms, self.peer_piece_ms) = (now_ms, now_ms, now_ms);
         self.response = ResponseTime::default();
     }
 

@@ -108,7 +108,7 @@ impl ArtifactTransfer {
 
     /// Whether any piece at all may be requested from a neighbour. This quick check avoids a search through all pieces.
     fn may_request_any(&self, state: &PeerState) -> bool {
-        if state.class.is_web_seed { self.fallback.is_open() } else { self.locality.may_request_any(state.class) }
+        if state.class.is_web_seed { self.fallback.is_active() } else { self.locality.may_request_any(state.class) }
     }
 
     /// Checks whether a piece may be requested from a neighbour.
