@@ -165,8 +165,8 @@ fn stopped_in(entry: Option<&str>) -> String {
 }
 
 impl ArchiveError {
-    /// Replaces the path in the error by `path`. Used when an operation ran on a private copy of the file that the user
-    /// named.
+    /// Replaces the path in the error by `path`, so that the message names the user's file instead of a private copy of
+    /// it.
     #[must_use]
     pub(crate) fn with_path(self, path: &Path) -> Self {
         let path = path.to_owned();

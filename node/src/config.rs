@@ -40,8 +40,7 @@ use web_seed::WebSeedUrl;
 /// The configuration file's name in the data directory.
 pub(crate) const CONFIG_NAME: &str = "updraft.toml";
 
-/// The environment variable in which `updraft launch` passes the node the directory in which the node itself is
-/// installed.
+/// Name of the environment variable that holds the node's own install directory. `updraft launch` sets the variable.
 pub(crate) const INSTALL_DIR_ENV: &str = "UPDRAFT_LAUNCHED_FROM";
 
 /// The default port on which nodes accept peers, for both TCP and UDP (QUIC).

@@ -43,8 +43,8 @@ pub(crate) const MAX_REQUEST_BYTES: usize = 6 * MAX_NOTES_BYTES + 64 * 1024;
 /// very large node.
 pub(crate) const MAX_REPLY_BYTES: usize = 16 * 1024 * 1024;
 
-/// Maximum number of queued events per client, equal to the number of events that the node remembers. Beyond this
-/// limit, the oldest event of the most frequent kind is dropped and counted.
+/// Maximum number of queued events per client; the same as the size of the node's event history. A full queue drops the
+/// oldest event of its most frequent kind, and counts the loss.
 pub(crate) const MAX_QUEUED_EVENTS: usize = 1_024;
 
 /// A request with its reply channel, as the runtime receives it.

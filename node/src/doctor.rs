@@ -265,7 +265,7 @@ fn has_joined(data_dir: &Path) -> bool {
     fs::read_dir(data_dir.join("metadata")).is_ok_and(|mut entries| entries.next().is_some())
 }
 
-/// The expiry time of each role.
+/// Returns the expiry time of each role's metadata.
 pub(crate) fn expiries(trusted: &TrustedMetadata) -> impl Iterator<Item = (RoleName, UtcTime)> {
     trusted.signed_roles().into_iter().filter_map(move |role| {
         let expires = match TopRole::of(&role) {

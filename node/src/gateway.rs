@@ -180,8 +180,8 @@ pub(crate) struct TargetFile {
     pub length: u64,
     /// The SHA-256 of the file.
     pub sha256: Digest,
-    /// The file's modification time when it was verified, if other programs can write to the file. The file is served
-    /// only while this time is unchanged.
+    /// The file's modification time at verification. Serving stops if the time changes. `None` if other programs cannot
+    /// write to the file.
     pub modified: Option<SystemTime>,
     /// The date for `Last-Modified`, for clients that do not support entity tags. Set only if the content at the file's
     /// URL can change.
@@ -232,9 +232,10 @@ pub(crate) type SharedRepository = Arc<dyn ServedRepository>;
 #[derive(Debug, Clone, Copy)]
 struct ClientAddr(IpAddr);
 
-/// Binds `address` and serves `route_set` of `repository` until `shutdown`. Returns the bound address, with port 0
-/// resolved, and a task that ends after `shutdown`, once open requests have finished or timed out. An address that this
-/// machine gets only later, from a VPN or a slow network, is bound in the background.
+/// Starts the HTTP server on `address`, and serves the routes in `route_set` until `shutdown`. Returns the bound
+/// address (with the actual port) and the server's task. After `shutdown`, the task ends once open requests have
+/// finished or timed out. If the machine does not have the address yet, for example because a VPN is still starting,
+/// binding is retried in the background.
 pub(crate) async fn serve(
     address: SocketAddr,
     repository: Arc<dyn ServedRepository>,

@@ -174,7 +174,7 @@ impl InstallDir {
         Self { root: root.to_owned(), allow_setuid: false, shared: Shared::default() }
     }
 
-    /// Sets whether files may get setuid, setgid and capabilities.
+    /// Sets whether installed files may have the setuid and setgid bits and Linux capabilities.
     #[must_use]
     pub(crate) fn with_setuid(self, allow_setuid: bool) -> Self {
         Self { allow_setuid, ..self }
@@ -245,7 +245,8 @@ impl InstallDir {
         }
     }
 
-    /// If this process is root, refuses a directory that another user owns or may write in.
+    /// Fails if this process runs as root, and another user owns or may write to one of the directories that installs
+    /// use.
     pub(crate) fn require_safe_owner(&self) -> Result<(), InstallError> {
         for name in ["releases", "staging", "kept", "listings"] {
             let path = self.root.join(name);
@@ -254,8 +255,7 @@ impl InstallDir {
         Ok(())
     }
 
-    /// Points the link `current` at `releases/<release_dir>`. An error means that the link does not point at that
-    /// release.
+    /// Points the link `current` at `releases/<release_dir>`. An error is returned only if the link was not switched.
     ///
     /// # Errors
     ///
@@ -265,8 +265,9 @@ impl InstallDir {
         self.point_at(release_dir, false).or_else(|error| self.ok_if_switched(release_dir, error))
     }
 
-    /// Points the link `current` at `releases/<release_dir>` for a rollback. Unlike [`Self::switch`], tolerates files
-    /// of the abandoned release that cannot be moved to `DIR/shared`: they stay in that release.
+    /// Points the link `current` at `releases/<release_dir>` for a rollback. Unlike [`Self::switch`], succeeds even if
+    /// files of the previous release cannot be moved to the install directory's `shared/`. Such files stay where they
+    /// are.
     pub(crate) fn roll_back(&self, release_dir: &str) -> Result<(), InstallError> {
         self.point_at(release_dir, true).or_else(|error| self.ok_if_switched(release_dir, error))
     }
@@ -309,8 +310,8 @@ impl InstallDir {
         Self::remove_tree(&self.staging(transaction))
     }
 
-    /// Whether the install directory has a `releases/` subdirectory, that is, whether a release was ever installed.
-    /// False while the directory's disk is missing.
+    /// Whether the install directory has a `releases/` subdirectory, which the first install creates. False while the
+    /// directory's disk is missing.
     pub(crate) fn exists(&self) -> bool {
         self.releases().is_dir()
     }

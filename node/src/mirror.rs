@@ -41,7 +41,7 @@ pub(crate) trait MirrorSource: Send + Sync {
     fn open<'a>(&'a self, path: &'a str) -> BoxFuture<'a, io::Result<Option<ByteStream>>>;
 }
 
-/// Selects the contents of a mirror.
+/// Selects which products a mirror gets, and whether they are encrypted.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct MirrorFilter {
     /// The products to copy. Empty means all.
@@ -78,7 +78,8 @@ pub(crate) async fn read_timestamp(from: &dyn MirrorSource) -> io::Result<Option
     read(from, TIMESTAMP.to_owned(), MAX_TIMESTAMP_BYTES).await
 }
 
-/// Brings `to` up to date with the repository. Files that have left the repository are removed last.
+/// Updates the mirror `to` so that it matches the repository. Files that are no longer in the repository are removed
+/// last.
 pub(crate) async fn copy(
     from: &dyn MirrorSource,
     to: &dyn MirrorTarget,

@@ -35,7 +35,7 @@ pub(crate) const ERROR_PREFIX: &str = "alarms cannot be sent to ";
 pub(crate) struct AlarmMessage {
     /// The kind of event, such as `channel_halted`.
     pub kind: String,
-    /// One line of text, with the name of the machine.
+    /// The alarm as one line of text, which includes the name of the machine.
     pub text: String,
     /// The whole alarm as JSON.
     pub json: String,

@@ -147,8 +147,8 @@ async fn map_port(
     }
 }
 
-/// Starts a task that keeps a port mapped until `stop`, and then removes the mapping. The task reports each success to
-/// `inputs`. It reports a failure only after the last successful mapping has expired.
+/// Starts a task that keeps a port mapped on the router until `stop` fires, and then removes the mapping. The task
+/// reports each success to `inputs`, but a failure only once the previous mapping has expired.
 pub(crate) fn start(
     me: &PeerId,
     mut listening: watch::Receiver<Vec<String>>,

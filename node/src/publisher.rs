@@ -115,7 +115,7 @@ pub(crate) struct PreparedRelease {
     pub was_stored: bool,
     /// Whether an identical release has already been published.
     pub is_published: bool,
-    /// Warnings for the publisher, in sentences.
+    /// Warning messages for the publisher.
     pub warnings: Vec<String>,
 }
 
@@ -187,7 +187,7 @@ fn is_packed(path: &Path) -> bool {
     path.as_os_str().as_encoded_bytes().ends_with(b"/")
 }
 
-/// Opens a file that is to be published as it is.
+/// Opens a file that is to be published unchanged.
 pub(crate) fn open(path: &Path) -> Result<File, PublishError> {
     let source = |source| PublishError::Source { path: path.to_owned(), source };
     // A pipe is opened without waiting for a writer, and then refused like any other special file.
@@ -217,7 +217,7 @@ fn copy_unchanged(mut file: &File, path: &Path, temp: &mut NamedTempFile) -> Res
     Ok(())
 }
 
-/// Packs the directory at `path` as the request says.
+/// Packs the directory at `path` into `archive`, with the options of `request`.
 pub(crate) fn pack(
     path: &Path,
     request: &PublishRequest,
@@ -232,9 +232,9 @@ pub(crate) fn pack(
     Ok(packed)
 }
 
-/// Validates, packs and hashes a release, and puts the artifact into the store unless this is a dry run. `client_file`
-/// is set if the client opened the source, because this process may have no right to read the request's path. It is the
-/// file itself or, if the path ends with `/`, an archive of the directory.
+/// Validates, packs and hashes a release, and stores the artifact unless this is a dry run. `client_file` is the source
+/// as opened by the client, since this process may lack permission to read it. If the request's path ends with `/`,
+/// `client_file` is an archive of that directory.
 pub(crate) fn prepare(
     request: &PublishRequest,
     client_file: Option<&File>,

@@ -120,7 +120,8 @@ impl Store {
         self.inner.root.join("artifacts")
     }
 
-    /// Returns the artifact of `manifest`: the existing one with its pieces, or a new empty one.
+    /// Opens the artifact that `manifest` describes, with any pieces already stored. Creates an empty artifact if the
+    /// store has none.
     ///
     /// If the artifact is stored under a different manifest, `manifest` replaces that manifest and its pieces. A
     /// complete artifact is not replaced: the caller gets [`StoreError::ManifestConflict`] and may call
@@ -142,8 +143,8 @@ impl Store {
         self.persist(staged, manifest, empty)
     }
 
-    /// Takes over `file`, a finished file from [`Store::temp_file`] whose `manifest` the caller
-    /// made from these very bytes. Replaces an incomplete artifact; keeps a complete one.
+    /// Moves `file`, which came from [`Store::temp_file`], into the store as a complete artifact. The caller must have
+    /// computed `manifest` from the file's contents. An incomplete stored copy is replaced; a complete one is kept.
     pub(crate) fn import(&self, file: NamedTempFile, manifest: &Manifest) -> Result<Arc<ArtifactHandle>, StoreError> {
         let path = file.path().to_owned();
         let failed = StoreError::io("import", &path);

@@ -120,7 +120,7 @@ impl fmt::Debug for SwarmIdentity {
 /// A function that returns the private keys on this machine that match the given public keys.
 pub(crate) type KeyLookup = Arc<dyn Fn(&[PublicKey]) -> Vec<SigningKey> + Send + Sync>;
 
-/// Settings of the network shell.
+/// Settings of a node's network layer.
 #[derive(Clone)]
 pub(crate) struct SwarmConfig {
     /// The node's key.
@@ -134,8 +134,8 @@ pub(crate) struct SwarmConfig {
     pub external: Vec<String>,
     /// Enables discovery on local links by multicast DNS. If off, no multicast socket is opened.
     pub mdns: bool,
-    /// The peers named in the ticket. They are exempt from the inbound limit, and are dialled from the listening port
-    /// so that they observe an address at which others can reach this node.
+    /// The bootstrap peers, which the ticket names. They are exempt from the limit on inbound connections. This node
+    /// dials them from its listening port, so that they see an address at which others can reach it.
     pub bootstrap: Vec<PeerId>,
     /// Maximum number of neighbours. A few more connections are accepted briefly, so that new nodes can learn of other
     /// peers.
@@ -194,7 +194,8 @@ pub(crate) struct BlockWriteResult {
     pub outcome: BlockOutcome,
     /// Peers that are now proven to have sent corrupt bytes for the block's piece, in this attempt or an earlier one.
     pub culprits: Vec<PeerId>,
-    /// Whether [`BlockIo::save`] must be called before `outcome` is valid.
+    /// Whether the caller must first make the artifact's pieces durable with [`BlockIo::save`], and only then report
+    /// `outcome`.
     pub is_save_due: bool,
 }
 
@@ -230,7 +231,7 @@ impl From<BlockOutcome> for BlockWriteResult {
     }
 }
 
-/// An error that keeps the network shell from starting.
+/// An error that keeps the network layer from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum SwarmError {
     /// A configured address is invalid.

@@ -77,8 +77,8 @@ pub(crate) struct WebBlockRequest {
     pub length: u64,
     /// The path of the artifact below the server's base URL.
     pub path: String,
-    /// Length in bytes of the artifact's first piece, which identifies the decryption key. `None` if the artifact is
-    /// not encrypted on the server.
+    /// Length in bytes of the artifact's first piece, which is used to find the right decryption key. `None` if the
+    /// artifact is not encrypted on the server.
     pub first_piece: Option<u32>,
     pub block: BlockRange,
 }

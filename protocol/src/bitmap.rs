@@ -51,7 +51,7 @@ impl Bitmap {
         self.count
     }
 
-    /// Number of pieces held.
+    /// Number of set bits, which is the number of pieces held.
     pub fn ones(&self) -> u32 {
         self.ones
     }
@@ -90,7 +90,7 @@ impl Bitmap {
         true
     }
 
-    /// The indices held, in order.
+    /// Iterates over the indices of the held pieces, in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = u32> + '_ {
         (0..self.count).filter(|index| self.get(*index))
     }
@@ -110,7 +110,7 @@ impl Bitmap {
             .filter(move |index| *index < count)
     }
 
-    /// The indices not held, in order.
+    /// Iterates over the indices of the missing pieces, in ascending order.
     pub fn iter_missing(&self) -> impl Iterator<Item = u32> + '_ {
         (0..self.count).filter(|index| !self.get(*index))
     }

@@ -12,7 +12,7 @@ use serde_json::{Map, Value};
 
 use crate::limits::MAX_JSON_DEPTH;
 
-/// Error for bytes that are not the strict JSON of signed metadata.
+/// Error for bytes that break the strict JSON rules for signed metadata, such as no duplicate keys and no floats.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("not strict JSON: {0}")]
 pub struct JsonError(String);
@@ -59,7 +59,7 @@ pub(crate) fn escape_controls(canonical: Vec<u8>) -> Vec<u8> {
     json
 }
 
-/// Converts a type of this crate, whose map keys are strings and whose numbers are integers, to a JSON value.
+/// Converts `data` to a JSON value. `data` must have only strings as map keys, and only integers as numbers.
 pub(crate) fn value_of<T: serde::Serialize>(data: &T) -> Value {
     serde_json::to_value(data).expect("text keys and integers are all that JSON needs")
 }

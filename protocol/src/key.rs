@@ -178,7 +178,7 @@ impl PublicKey {
         &self.scheme
     }
 
-    /// The public value as metadata states it: hexadecimal for ed25519, PEM for the others.
+    /// The key material (TUF's `keyval.public`): hexadecimal for ed25519, PEM for other key types.
     pub fn public(&self) -> &str {
         &self.object.keyval.public
     }
@@ -193,9 +193,9 @@ impl PublicKey {
         self.usable.as_ref().is_some_and(|key| key.verify(message, signature))
     }
 
-    /// Normalises a malleable signature: of the equivalent forms that [`PublicKey::verify`] accepts, always returns the
-    /// same one. Data that must have a unique encoding carries only this form. `None` for a malformed signature, and
-    /// for a key that is not usable.
+    /// Returns the canonical form of `signature`. [`PublicKey::verify`] may accept several equivalent forms of one
+    /// signature, but data that needs a unique encoding carries only the canonical one. `None` if the signature is
+    /// malformed or this key is not usable.
     pub(crate) fn canonical_signature(&self, signature: &[u8]) -> Option<Vec<u8>> {
         self.usable.as_ref()?.canonical_signature(signature)
     }
@@ -216,7 +216,7 @@ impl fmt::Debug for PublicKey {
     }
 }
 
-/// An ed25519 private key. Wiped when dropped; never shown.
+/// An ed25519 private key. Wiped from memory when dropped, and never printed.
 #[derive(Clone)]
 pub struct SigningKey(ed25519_dalek::SigningKey);
 

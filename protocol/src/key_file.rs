@@ -72,7 +72,7 @@ pub enum KeyFileError {
     Public { reason: String },
 }
 
-/// The passphrase of a key file. Wiped when dropped, never shown.
+/// The passphrase of a key file. Wiped from memory when dropped, and never printed.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Passphrase(Zeroizing<String>);
 
@@ -96,15 +96,15 @@ impl fmt::Debug for Passphrase {
     }
 }
 
-/// Whether a file needs a passphrase.
+/// The kind of a private key file: encrypted with a passphrase, or unencrypted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeyFileKind {
     Plain,
     Encrypted,
 }
 
-/// Detects from its PEM label whether a key is encrypted. As in all key files, empty lines around the key are allowed:
-/// variables of a CI system often have them.
+/// Detects from its PEM label whether a private key is encrypted. Empty lines around the key are allowed, because keys
+/// from CI variables often have them.
 ///
 /// # Errors
 ///

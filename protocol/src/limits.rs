@@ -29,8 +29,8 @@ pub const MAX_SIGNATURES: usize = 64;
 /// Maximum number of keys in one root or one set of delegations. Bounds the memory of key tables.
 pub const MAX_KEYS: usize = 1024;
 
-/// Maximum size of a public key's text, in bytes; an RSA key of 8192 bits in PEM has some 1,500. A longer key is kept,
-/// but not decoded, and verifies nothing. Bounds the work that a key table of huge texts causes.
+/// Maximum size of a public key's text, in bytes (an 8192-bit RSA key in PEM takes about 1,500). A longer key is never
+/// decoded and verifies no signature, so that huge keys cannot waste processor time.
 pub const MAX_PUBLIC_KEY_BYTES: usize = 4096;
 
 /// Maximum length of a target path, in bytes. Bounds the time for matching a path and the memory for storing it.
@@ -71,23 +71,23 @@ pub const MAX_ROLLOUT_STAGES: usize = 32;
 /// Maximum size of a head, in bytes. A head of this size fits in one control frame.
 pub const MAX_HEAD_BYTES: usize = 96 * 1024;
 
-/// Size, in bytes, at which a head is full and takes no further products or other files. Kept small because every node
-/// receives every head. Larger heads are still accepted: the metadata grows a little each time it is signed, and a
-/// later version may permit more products.
+/// Size, in bytes, at which a head counts as full: no further product or inline file is added. Kept small because every
+/// node receives every head. Nodes still accept heads up to `MAX_HEAD_BYTES`, since metadata grows a little with each
+/// signing, and a later version of Updraft may permit more products.
 pub const FULL_HEAD_BYTES: usize = 29 * 1024;
 
 /// Maximum number of inline files in one head.
 pub const MAX_HEAD_INLINES: usize = 64;
 
-/// Maximum number of earlier timestamps that a timestamp lists, besides its direct predecessor. At one signing every
-/// six hours, this is four days of history in about a kilobyte.
+/// Maximum number of earlier timestamps that a timestamp lists, besides its direct predecessor. With a new timestamp
+/// every six hours, the list covers four days and takes about a kilobyte.
 pub const MAX_ANCESTORS: usize = 15;
 
-/// Maximum size, in bytes, of a node's message on the outcome of an install, or on why it does not install. Large
-/// enough not to cut off the advice at the end of a message. Bounds what an untrusted node makes a seed store and show.
+/// Maximum size, in bytes, of the text in which a node reports an install's outcome or a closed gate. Large enough to
+/// keep the advice that ends such a text. Bounds what an untrusted node makes a seed store and show.
 pub const MAX_OUTCOME_TEXT_BYTES: usize = 384;
 
-/// Maximum length, in bytes, of a machine's name, and of a label's key or value. Host names have at most 64 bytes.
+/// Maximum length of a `Label` (a machine name, a label key or a label value), in bytes. Enough for any host name.
 pub const MAX_LABEL_BYTES: usize = 64;
 
 /// Maximum number of labels of one machine. Bounds what an untrusted node makes a seed store and show.
@@ -107,7 +107,8 @@ pub const MAX_REVOCATIONS: usize = 64;
 /// Maximum size, in bytes, of one proof of equivocation: two signed files that contradict each other.
 pub const MAX_EVIDENCE_BYTES: usize = 256 * 1024;
 
-/// Maximum number of proofs of equivocation that a node stores, and that one message may name. One per role is enough.
+/// Maximum number of proofs of equivocation that a node stores or announces in one message. Small, because one proof
+/// per role is enough.
 pub const MAX_EVIDENCE: usize = 8;
 
 /// Size of a leaf of an artifact's hash tree, in bytes (BEP 52).
@@ -146,7 +147,7 @@ pub const MAX_PEER_ADDRESSES: usize = 16;
 /// Maximum length of a multiaddress in text form, in bytes.
 pub const MAX_ADDRESS_BYTES: usize = 256;
 
-/// Maximum size of a metadata request, in bytes. Enough for the push of a release with the longest rollout.
+/// Maximum size of a metadata request, in bytes. Enough for a push request with the maximum number of rollout stages.
 pub const MAX_META_REQUEST_BYTES: u64 = 8 * 1024;
 
 /// Maximum size of a metadata response, in bytes. Enough for the largest file that can be requested, plus a margin.
@@ -179,8 +180,8 @@ pub const MAX_CONTENT_ENTRIES: u64 = 2_000_000;
 /// Maximum number of field names in a release's `critical_fields`. Bounds comparisons and error messages.
 pub const MAX_CRITICAL_FIELDS: usize = 32;
 
-/// Maximum size of a ceremony file, in bytes. Enough for the largest targets role twice, escaped, and a chain of roots.
-/// Bounds what a key holder's machine reads of an untrusted file.
+/// Maximum size of a ceremony file, in bytes. Enough for two JSON-escaped copies of the largest targets role, plus a
+/// chain of roots. Bounds how much of an untrusted file a key holder's machine reads.
 pub const MAX_CEREMONY_BYTES: u64 = 24 * 1024 * 1024;
 
 /// Maximum size, in bytes, of a root chain that a ceremony file carries in full. If the chain is longer, the file

@@ -77,8 +77,9 @@ impl PieceIndex {
     }
 }
 
-/// The piece list of one artifact. Always consistent: built by [`ManifestBuilder`] or checked by
-/// [`Manifest::decode`]. Clones share the digests: a node keeps them for as long as it lists the release.
+/// The list of an artifact's pieces with their digests. Always consistent, because it is built by [`ManifestBuilder`]
+/// or checked by [`Manifest::decode`]. Clones share the digests to save memory, since a node keeps the manifest of a
+/// release for as long as the release is listed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Manifest {
     artifact: Digest,
@@ -234,7 +235,7 @@ impl Manifest {
         &self.pieces[piece.as_usize()]
     }
 
-    /// Whether `leaves`, the leaf digests of `piece` in order, are those that were signed.
+    /// Whether `leaves`, the leaf digests of `piece` in order, hash to the signed digest of `piece`.
     pub fn verify_leaves(&self, piece: PieceIndex, leaves: &[Digest]) -> bool {
         leaves.len() == self.length_of(piece).div_ceil(LEAF_BYTES) as usize
             && subtree_root(leaves, self.leaves_per_piece()) == *self.digest_of(piece)
@@ -249,8 +250,8 @@ impl Manifest {
     }
 }
 
-/// Builds the `Manifest` of an artifact from a stream of unknown length. Memory stays bounded: leaf digests are merged
-/// into larger subtrees as soon as the length so far implies larger pieces.
+/// Builds the `Manifest` of an artifact from a stream of unknown length, in bounded memory. Whenever the stream grows
+/// long enough to need a larger piece size, the digests collected so far are merged.
 #[derive(Debug)]
 pub struct ManifestBuilder {
     whole: Hasher,

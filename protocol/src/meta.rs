@@ -38,7 +38,7 @@ pub enum MetaError {
     Encoding(String),
 }
 
-/// The subject of a metadata request.
+/// The file that a metadata request is for, or a push in place of a file.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MetaFile {
@@ -79,7 +79,8 @@ pub enum MetaFile {
 pub struct MetaRequest {
     pub repository: Digest,
     pub file: MetaFile,
-    /// The length of the file in bytes, if the requester knows it. The requester reads no more than this.
+    /// Maximum number of bytes that the requester reads: the length of the requested file. `None` if the length is
+    /// unknown.
     #[serde(skip)]
     pub limit: Option<u64>,
 }

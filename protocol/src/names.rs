@@ -84,8 +84,8 @@ pub fn is_windows_reserved(name: &str) -> bool {
     }
 }
 
-/// Returns the reason why Windows does not allow this file name; `None` if the name is allowed. Some forbidden names
-/// would lead to another directory.
+/// Returns the reason why Windows does not allow the file name `name`; `None` if it is allowed. On Windows, a forbidden
+/// name could point outside its directory.
 pub fn windows_name_error(name: &[u8]) -> Option<&'static str> {
     let Ok(name) = str::from_utf8(name) else { return Some("names there are Unicode") };
     if name.contains(|c: char| c < ' ' || r#"\/:*?"<>|"#.contains(c)) {
@@ -308,8 +308,8 @@ impl fmt::Display for ReleaseId {
     }
 }
 
-/// Returns a suffix for a message that explains why `older` precedes `newer` in semantic versioning. The suffix begins
-/// with `; `, and is empty unless people may expect the opposite order.
+/// Returns text to append to a message, explaining why `older` sorts before `newer` in semantic versioning. The text
+/// begins with `; `. It is empty if the order is obvious.
 pub fn explain_order(older: &Version, newer: &Version) -> String {
     let core = |version: &Version| (version.major, version.minor, version.patch);
     if core(older) != core(newer) || older.pre.is_empty() {

@@ -84,12 +84,12 @@ pub struct NodeStatus {
     pub labels: Labels,
     /// The node's software and version, such as `updraft/0.1.0`.
     pub agent: Option<Label>,
-    /// For each product with a pending update, the closed gate that opens last. At most
-    /// [`MAX_CLOSED_GATES`](crate::limits::MAX_CLOSED_GATES).
+    /// The closed gates that block pending updates, one per product: the gate that will open last. At most
+    /// [`MAX_CLOSED_GATES`](crate::limits::MAX_CLOSED_GATES) entries.
     pub closed: Vec<ClosedGate>,
-    /// The products that the node installs, or that devices which update through the node install. A seed stores them
-    /// apart from the rest of the status, and forgets products that are not listed. At most
-    /// [`MAX_REPORTED_PRODUCTS`](crate::limits::MAX_REPORTED_PRODUCTS).
+    /// The state of each product and channel installed by the node, or by devices that update through it. A seed stores
+    /// these records separately, and deletes those that a new status omits. At most
+    /// [`MAX_REPORTED_PRODUCTS`](crate::limits::MAX_REPORTED_PRODUCTS) entries.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[serde(serialize_with = "as_list", deserialize_with = "from_list")]
     pub products: BTreeMap<(Product, Channel), ProductRecord>,
@@ -122,7 +122,7 @@ pub struct ProductRecord {
 pub struct ClosedGate {
     pub product: Product,
     pub channel: Channel,
-    /// The name of the gate, such as `rollout`. Later versions may have others.
+    /// The name of the gate, such as `rollout`. A string, because later versions of Updraft may add gates.
     pub gate: String,
     /// The node's explanation of why the gate is closed, at most
     /// [`MAX_OUTCOME_TEXT_BYTES`](crate::limits::MAX_OUTCOME_TEXT_BYTES) long.

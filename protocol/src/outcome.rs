@@ -11,7 +11,7 @@ use crate::names::version_from_json;
 use crate::text::truncate;
 use crate::time::UtcTime;
 
-/// The outcome of an install so far.
+/// The latest state of an install: begun, installed, failed or rolled back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum InstallOutcome {
@@ -56,8 +56,8 @@ impl InstallReport {
     }
 }
 
-/// Reads an install report inside another value. A report that this version cannot parse, such as one with a newer
-/// outcome, becomes `None`, so that the rest is still read.
+/// Deserialises an install report if this version of Updraft understands it, for serde's `deserialize_with`. Any other
+/// report, such as one with an unknown outcome, becomes `None`, so that the enclosing value can still be read.
 ///
 /// # Errors
 ///

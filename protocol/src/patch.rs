@@ -20,7 +20,7 @@ const MAX_ZSTD_LEVEL: u8 = 19;
 /// The start of every patch's target path.
 const PREFIX: &str = "patches/";
 
-/// A patch, as its publisher signed it.
+/// The signed description of a patch (delta update), which turns one artifact into another.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Patch {
     pub product: Product,
@@ -54,8 +54,8 @@ impl Patch {
         format!("{PREFIX}{}/{}/{}", self.product, self.from, self.to)
     }
 
-    /// Whether the patch can be applied to the installed files of the release `from`, without its artifact. True if
-    /// both releases are directories.
+    /// Whether the patch can be applied to the installed directory tree of the release `from`, without that release's
+    /// artifact. True if both the old and the new release unpack to directories.
     pub fn applies_to_tree_of(&self, from: &Release) -> bool {
         self.level.is_some() && from.format == ArtifactFormat::TarZst
     }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// Maximum size of a peer id, in bytes. A longer multihash would hold a key type that is not in use.
+/// Maximum size of a peer id, in bytes. No key type in use gives a longer id.
 pub const MAX_PEER_ID_BYTES: usize = 64;
 
 /// Prefix of a peer id that holds an ed25519 key: the identity multihash of a protobuf with key type 1.
@@ -41,7 +41,7 @@ impl PeerId {
         self.0.strip_prefix(&ED25519_PREFIX)?.try_into().ok()
     }
 
-    /// The last eight characters, for tables that people read.
+    /// The last eight characters of the peer id, for display in tables.
     pub fn short(&self) -> String {
         let text = self.to_string();
         text[text.len().saturating_sub(8)..].to_owned()

@@ -27,8 +27,7 @@ pub struct PushRequest {
     pub length: u64,
     /// The release that the file adds; `None` if the file only extends the expiry.
     pub release: Option<PushedRelease>,
-    /// If `true`, nothing is published yet: the publisher only queries which releases it should use as the bases of
-    /// patches.
+    /// Whether the request is only a query for the releases to use as patch bases. Such a request publishes nothing.
     pub asks_bases: bool,
 }
 
@@ -39,7 +38,8 @@ pub struct PushedRelease {
     pub path: String,
     /// The channel that is to point to the release.
     pub channel: Channel,
-    /// The stages of the rollout; `None` for all machines at once.
+    /// The stages of the release's rollout. With `None`, the channel's plan applies; without a plan, all machines
+    /// install at once.
     pub rollout: Option<RolloutSchedule>,
 }
 

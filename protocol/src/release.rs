@@ -128,7 +128,7 @@ pub struct Release {
     pub length: u64,
     /// The packaging format of the artifact.
     pub format: ArtifactFormat,
-    /// The unpacked content of the artifact.
+    /// The digest and size of the artifact's unpacked content.
     pub content: ReleaseContent,
     /// The manifest that lists the artifact's pieces.
     pub manifest: ManifestRef,
@@ -301,8 +301,8 @@ fn read_description(value: &Value) -> Result<ReleaseDescription, ReleaseError> {
     serde::Deserialize::deserialize(value).map_err(malformed)
 }
 
-/// Whether two versions are equal or differ only in build metadata. Two such releases of one product would leave open
-/// which is newer, so a publisher refuses the second.
+/// Whether two versions have equal SemVer precedence: they differ at most in build metadata. A publisher refuses a
+/// release with the same precedence as an existing one, because neither would be newer.
 pub fn same_precedence(a: &Version, b: &Version) -> bool {
     a.cmp_precedence(b).is_eq()
 }

@@ -35,7 +35,7 @@ const SCHEMA: u64 = 1;
 /// Maximum length of the reason for a pause, in bytes. Bounds what a policy makes every node show.
 pub const MAX_PAUSE_REASON_BYTES: usize = 512;
 
-/// Number of rollout percentiles: each is a hundredth of a percent.
+/// Number of steps on the rollout percentile scale. One step is 0.01 % of the nodes.
 pub const PERCENTILE_STEPS: u16 = 10_000;
 
 /// Reasons why a channel file is not a usable policy.
@@ -76,7 +76,8 @@ pub struct ChannelPolicy {
     pub version: Option<Version>,
     /// The stages in which machines install `version`.
     pub rollout: Rollout,
-    /// Time since which the channel points to `version`. Earlier install outcomes do not count.
+    /// Time at which the channel began to point to `version`. Installs reported before this time are not counted for
+    /// the rollout.
     #[serde(skip_serializing_if = "is_default")]
     pub since: Option<UtcTime>,
     /// Whether installs are paused.
@@ -89,20 +90,21 @@ pub struct ChannelPolicy {
     pub resumed_at: Option<UtcTime>,
     /// Yanked versions, which no further machine installs.
     pub yanked: BTreeSet<Version>,
-    /// The yanked versions from which the channel rolled back. A machine that runs such a version installs `previous`
-    /// while it waits for `version`.
+    /// The yanked versions that a channel rollback has recalled. A machine that runs one of them installs the release
+    /// `previous` until it may install the channel's `version`.
     #[serde(skip_serializing_if = "is_default")]
     pub recalled: BTreeSet<Version>,
     /// The lowest version to which nodes may downgrade.
     #[serde(skip_serializing_if = "is_default", deserialize_with = "optional_version_from_json")]
     pub allow_downgrade_to: Option<Version>,
-    /// Maximum age of the head, in seconds, at which nodes still install under this policy.
+    /// Maximum age of a node's head, in seconds. A node with an older head does not install. `None` for the default: 24
+    /// hours while a rollout is below 100 %, otherwise until the metadata expires.
     #[serde(skip_serializing_if = "is_default")]
     pub max_head_age_s: Option<u64>,
     /// The failure threshold at which the seed halts the rollout.
     #[serde(skip_serializing_if = "is_default")]
     pub halt: Option<HaltThreshold>,
-    /// The stages of every release that is published without stages of its own.
+    /// The channel's default rollout stages, used for each release that is published without stages of its own.
     #[serde(skip_serializing_if = "is_default")]
     pub plan: Option<RolloutSchedule>,
     /// Time at which the current pause began. Stages that had not yet started are postponed by the duration of the
@@ -116,17 +118,18 @@ pub struct ChannelPolicy {
     /// target.
     #[serde(skip_serializing_if = "is_default")]
     pub is_halted: bool,
-    /// Whether a rollback is in progress. Neither maintenance windows nor the machines' users can delay it.
+    /// Whether the install is urgent because it is a rollback. Neither maintenance windows nor the machines' users can
+    /// delay it.
     #[serde(skip_serializing_if = "is_default")]
     pub is_urgent: bool,
-    /// The groups of machines that install in a rolling update.
+    /// The rolling update groups. In each group, only a limited number of machines have a turn to install at once.
     #[serde(skip_serializing_if = "is_default")]
     pub turns: Vec<RollingGroup>,
     /// Machines that install the product although their own settings do not name it.
     #[serde(skip_serializing_if = "is_default")]
     pub assigned_to: BTreeSet<Assignee>,
-    /// Products that the channel's product replaces. Assigned machines uninstall them once the replacement can take
-    /// over.
+    /// Products that this channel's product replaces. Machines to which the new product is assigned uninstall them once
+    /// the new product is ready to start.
     #[serde(skip_serializing_if = "is_default")]
     pub instead_of: BTreeSet<Product>,
     /// Fields of a later version of Updraft, which are preserved when the policy is signed again.
@@ -142,7 +145,8 @@ pub struct Rollout {
     /// The stages by percentage. If empty, all nodes may install from `start`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stages: Vec<PercentStage>,
-    /// The stages by label, such as canaries, which need not wait for their percentile.
+    /// The stages that select nodes by label, such as canaries. A matching node may install regardless of its rollout
+    /// percentile.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub labels: Vec<LabelStage>,
 }
@@ -173,8 +177,8 @@ impl fmt::Display for LabelStage {
 /// balancer.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct RollingGroup {
-    /// The key of the label that defines the group. All machines with the label `key=value` are one group, whatever
-    /// they install.
+    /// The key of the label that defines the group. All machines with the label `key=value` belong to the group,
+    /// whichever products they install.
     pub key: Label,
     pub value: Label,
     /// Maximum number of machines that install at once (max unavailable); at least 1.
@@ -191,8 +195,8 @@ pub enum RolloutOpening {
     Never,
 }
 
-/// The rollout percentile, below [`PERCENTILE_STEPS`], of the node `node_id` in every rollout of `artifact`. Each
-/// artifact shuffles the nodes anew, so that the same few are not always first.
+/// Returns the position of the node `node_id` in every rollout of `artifact`, as a percentile below
+/// [`PERCENTILE_STEPS`]. The order differs for each artifact, so that the same nodes are not always first.
 pub fn percentile_of(artifact: &Digest, node_id: &[u8]) -> u16 {
     let mut hasher = Hasher::new();
     hasher.update(artifact.as_bytes());
@@ -238,7 +242,8 @@ impl Rollout {
         matching.min_by_key(|stage| stage.at)
     }
 
-    /// The time, as seen at `now`, at which the rollout reaches a node with this `percentile` and these `labels`.
+    /// Returns when the rollout lets a node with this `percentile` and these `labels` install: already at `now`, at a
+    /// later time, or never.
     pub fn opens_at(&self, percentile: u16, labels: &Labels, now: UtcTime) -> RolloutOpening {
         let by_share = if self.stages.is_empty() {
             Some(self.start)
@@ -255,7 +260,8 @@ impl Rollout {
         }
     }
 
-    /// Adds `seconds` to the rollout's start time and to each stage's time, if that time is after `from`.
+    /// Moves every time in the rollout that is later than `from` by `seconds`. This covers the start time and all stage
+    /// times.
     pub fn shift(&mut self, from: UtcTime, seconds: i64) {
         let shares = self.stages.iter_mut().map(|stage| &mut stage.at);
         let labels = self.labels.iter_mut().map(|stage| &mut stage.at);

@@ -49,7 +49,7 @@ pub struct Ticket {
     pub web_seeds: Vec<String>,
     /// The ed25519 public key that verifies the seed's grants. Used until the joining node has the metadata.
     pub members_key: [u8; 32],
-    /// The secret with which the holder enrols; `None` in a ticket for guests.
+    /// The secret with which a machine enrols as a member; `None` in a ticket for guests.
     pub pass: Option<Pass>,
 }
 

@@ -207,8 +207,8 @@ pub enum ControlMessage {
 pub struct Hello {
     /// The sender's software and version, for display.
     pub agent: String,
-    /// Whether the connection is transient: the sender, such as a build machine, follows no product and is not part of
-    /// the fleet.
+    /// Whether the sender is only a visitor, such as a build machine: it connects briefly, follows no product and is
+    /// not part of the fleet.
     pub visitor: bool,
     /// The sender's root version.
     pub root_version: u64,
@@ -217,21 +217,20 @@ pub struct Hello {
     /// SHA-256 of the timestamp's signed part. Reveals a split view, in which two nodes hold different timestamps of
     /// one version.
     pub timestamp_sha256: Option<Digest>,
-    /// A random number that the sender chose at start. Two numbers that alternate for one peer id reveal a duplicate
-    /// identity: two running machines that share a key.
+    /// A random id that the sender's process chose at startup. If one peer id alternates between two such ids, two
+    /// running machines share a key (a duplicate identity).
     pub instance: u64,
     /// The name of the sender's site, hashed by [`site_hash`].
     pub site: Option<Digest>,
     /// Digest of the revocations that the sender knows ([`Revoked::digest`](crate::members::Revoked::digest)). A
     /// receiver with another digest sends all of its revocations.
     pub revoked: u64,
-    /// The name of the sender's machine; `None` unless the sender is a seed. Only seeds learn the names of other
-    /// machines.
+    /// The name of the sender's machine. Only a seed sends its name in this message; other nodes send `None`.
     pub name: Option<Label>,
 }
 
-/// The hash that `peer` sends instead of the name of its site. Only a node that knows the name can recognise the hash.
-/// Another peer cannot replay the hash to pass for a machine of that site.
+/// Returns the hash that `peer` sends instead of the name of its site. Only a node that knows the name can recognise
+/// the hash. The hash covers the peer id, so another peer cannot replay it to claim the same site.
 pub fn site_hash(site: &str, peer: &PeerId) -> Digest {
     Digest::of(&[b"updraft site ", peer.as_bytes(), b" ", site.as_bytes()].concat())
 }
@@ -241,7 +240,8 @@ fn require(condition: bool, what: &'static str) -> Result<(), TransferError> {
 }
 
 impl BlockRange {
-    /// A block within the limits that apply to all artifacts. The caller checks it against the artifact's manifest.
+    /// Creates a block range, checking only the limits that apply to all artifacts. The caller must still check the
+    /// range against the artifact's manifest.
     ///
     /// # Errors
     ///
@@ -263,7 +263,7 @@ impl BlockRange {
 /// The header before every block on a data stream: 16 bytes, big-endian.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BlockHeader {
-    /// The number by which the block's *receiver* named the artifact in its request.
+    /// The number that identifies the block's artifact, as given by the downloading node in its request.
     pub handle: u32,
     /// The range of the bytes that follow.
     pub block: BlockRange,

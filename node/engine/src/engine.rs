@@ -86,7 +86,8 @@ pub struct EngineConfig {
     pub agent: String,
     /// Seed of the random number generator that makes every random choice.
     pub random_seed: u64,
-    /// Time that a seed waits for newer metadata from its known peers before it first signs; 0 for no wait.
+    /// Longest time that a starting seed waits, before it signs, to adopt newer metadata from its known peers; 0 for no
+    /// wait.
     pub adopt_wait_ms: u64,
     /// Base URLs of HTTP servers that have the repository.
     pub web_seeds: Vec<String>,
@@ -175,7 +176,7 @@ pub struct Engine {
     effects: Vec<Effect>,
 }
 
-/// Counts of neighbours' messages that exceeded a rate limit since the start.
+/// Counts of neighbours' messages that exceeded a rate limit since the node started.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RateLimitCounts {
     /// Number of neighbours' heads that were dropped unverified, because of the rate limit.

@@ -167,10 +167,10 @@ impl PeerManager {
         }
     }
 
-    /// Records a peer's instance (the id of its process start), and detects two running machines that share its peer
-    /// id: an earlier instance returns after another was seen. Returns a description of the other machine, or `None` if
-    /// there is no duplicate. A duplicate seed keeps its identity, so its instance stays recorded. Any other duplicate
-    /// takes a new identity when notified, so its instance is forgotten.
+    /// Detects two running machines that share one peer id, and returns a description of the other machine, if any.
+    /// `instance` identifies a process start and is recorded: an old instance that returns after a newer one reveals a
+    /// duplicate. A duplicate's instance is then forgotten, because it takes a new identity when notified. Seeds keep
+    /// both identity and record.
     pub(crate) fn detect_duplicate(&mut self, peer: &PeerId, instance: u64) -> Option<String> {
         let (known, session) = (self.known.get_mut(peer)?, self.sessions.get(peer)?);
         let (last, other) = known.instances.last().cloned().unzip();
@@ -304,8 +304,8 @@ impl PeerManager {
         hello.is_some_and(|hello| hello.root_version >= version)
     }
 
-    /// Whether root `version` may be requested now from a peer that claims it. Records the request if so. A claim costs
-    /// its sender nothing, so it must not trigger a request each time.
+    /// Returns true, and records the request, if root `version` may be requested from `peer` now. Requests are
+    /// rate-limited, because a peer can claim to have a new root at no cost.
     pub(crate) fn try_request_root(&mut self, peer: &PeerId, version: u64, now_ms: u64) -> bool {
         self.sessions.get_mut(peer).is_some_and(|session| session.try_request_root(version, now_ms))
     }
@@ -396,7 +396,7 @@ impl PeerManager {
         self.sessions.get(peer).is_some_and(|session| session.hello.is_some())
     }
 
-    /// Whether the ticket names the peer, or it proved to be a seed.
+    /// Whether `peer` is a bootstrap peer: one that this node's ticket lists, or that proved to be a seed.
     pub(crate) fn is_bootstrap(&self, peer: &PeerId) -> bool {
         self.known.get(peer).is_some_and(|known| known.is_bootstrap)
     }

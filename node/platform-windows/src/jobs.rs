@@ -33,8 +33,8 @@ impl JobObject {
         Ok(job)
     }
 
-    /// Makes Windows kill the job's process when the job handle closes, even if the current process crashes. Children
-    /// that the job's process starts from now on break away from the job.
+    /// Makes Windows kill the process in this job when the job handle closes, even if the handle's owner crashes. Child
+    /// processes that start after this call are not part of the job, and survive.
     ///
     /// # Errors
     ///

@@ -59,7 +59,7 @@ fn program(id: u32) -> io::Result<PathBuf> {
     Ok(OsString::from_wide(&path).into())
 }
 
-/// Terminates a process with exit code 0, because the exit is intended.
+/// Terminates the process `id`. Its exit code is 0, so that the exit does not look like a failure.
 ///
 /// # Errors
 ///

@@ -4,8 +4,8 @@
 //! always read, or the node could neither check nor remove the tree. Privileges ([`EntryAttributes::is_privileged`])
 //! apply only if the machine's own configuration allows them.
 
-/// Modification time of entries that have none, such as a single-file artifact: 1980-02-01 UTC on every machine. Zip
-/// tools refuse times before 1980, and this date is in 1980 in every time zone.
+/// Modification time for entries that have none, such as a single-file artifact: 1980-02-01 UTC, in seconds since 1970.
+/// Zip tools refuse times before 1980, and this date is in 1980 in every time zone.
 pub(crate) const DEFAULT_MTIME: i64 = 318_211_200;
 
 /// The setuid and setgid bits of a file mode.

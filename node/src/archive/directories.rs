@@ -10,7 +10,7 @@ use super::attributes::{DEFAULT_MTIME, EntryAttributes};
 use crate::platform::dir::Dir;
 use crate::platform::file::{FileKind, FileStat, set_mode, set_modified};
 
-/// The mode of a directory while it is filled.
+/// The permission bits of a directory while entries are still being unpacked into it.
 pub(super) const WRITABLE_MODE: u32 = 0o755;
 
 /// The final modes and times of the directories of one tree.

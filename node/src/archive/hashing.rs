@@ -19,7 +19,7 @@ const MAX_INLINE_BYTES: usize = 1024 * 1024;
 /// Capacity of the hashing thread's queue.
 const MAX_QUEUED_BLOCKS: usize = 8;
 
-/// Hashes bytes in order, and moves to a thread of its own once the input is large.
+/// A hasher that starts on the calling thread, and moves to a background thread once the input is large.
 #[derive(Debug)]
 pub(super) enum BackgroundHasher {
     Inline { hasher: Hasher, until_thread: Option<usize> },

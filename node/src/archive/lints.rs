@@ -22,7 +22,7 @@ pub(super) fn read_head(data: &mut dyn Read) -> io::Result<Vec<u8>> {
     Ok(head)
 }
 
-/// Findings about the entries of one archive.
+/// Lint findings about the entries of one archive, such as programs without execute permission.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct TreeLints {
     has_executable: bool,
@@ -94,7 +94,7 @@ impl TreeLints {
         }
     }
 
-    /// The first entry that Windows does not support.
+    /// The error for the first entry that Windows cannot store, if any.
     pub(crate) fn windows_error(&self) -> Option<&EntryError> {
         self.windows_error.as_ref()
     }
@@ -104,7 +104,7 @@ impl TreeLints {
         self.has_executable
     }
 
-    /// An explanation if the tree has programs, but no file has execute permission.
+    /// A warning if the tree contains programs, but no file has execute permission.
     pub(crate) fn missing_executable(&self) -> Option<String> {
         (!self.has_executable && self.non_executable.count > 0).then(|| {
             format!(
@@ -120,8 +120,8 @@ impl TreeLints {
             .then(|| format!("left out, because sockets and fifos belong to a running program: {}", self.skipped))
     }
 
-    /// Returns the general warnings for the publisher. `missing_executable`, `skipped_warning` and `versioned_top`
-    /// return the remaining findings.
+    /// Returns the lint warnings for the publisher, except those of `missing_executable`, `skipped_warning` and
+    /// `top_dir_warning`.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         if self.has_executable && self.non_executable.count > 0 {
@@ -159,8 +159,8 @@ impl TreeLints {
         warnings
     }
 
-    /// A warning if everything lies in a directory such as `app-1.2.0/`, so that the paths of all programs change with
-    /// every version.
+    /// A warning if the tree's single top directory has a version in its name, such as `app-1.2.0/`. The paths of all
+    /// programs then change with every release.
     pub(crate) fn top_dir_warning(&self) -> Option<String> {
         let TopDirectory::Directory(name) = &self.top else { return None };
         let name = name.iter().any(u8::is_ascii_digit).then(|| printable(name))?;

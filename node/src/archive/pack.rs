@@ -43,7 +43,8 @@ const MAX_WORKERS: u32 = 4;
 pub struct PackOptions {
     /// zstd level, `MIN_LEVEL` to `MAX_LEVEL`.
     pub level: i32,
-    /// Upper limit for modification times, in seconds since 1970: `SOURCE_DATE_EPOCH`.
+    /// Upper limit for the modification times of packed files, in seconds since 1970, as in `SOURCE_DATE_EPOCH`. `None`
+    /// means no limit.
     pub max_mtime: Option<i64>,
 }
 
@@ -203,7 +204,7 @@ impl<W: Write> TreePacker<'_, W> {
     }
 }
 
-/// A writer that builds the manifest of the artifact bytes that it passes on.
+/// A writer that forwards an artifact's bytes to an inner writer, and builds the artifact's manifest from them.
 pub(super) struct ManifestWriter<'a, W> {
     out: &'a mut W,
     pub(super) manifest: ManifestBuilder,

@@ -68,7 +68,8 @@ pub struct ArtifactFiles {
 }
 
 impl ArtifactFiles {
-    /// Unpacks the artifact at `path` into `out`, an empty file, up to the limits in `signed`.
+    /// Unpacks the artifact at `path` into `out`, an empty file. `signed` gives the maximum content size and number of
+    /// entries.
     ///
     /// # Errors
     ///
@@ -109,8 +110,8 @@ impl ArtifactFiles {
         Ok(paths)
     }
 
-    /// Paths of compressed files of at least `min_bytes` that are new or changed since `old`. A patch cannot shrink
-    /// such files: all their bytes differ if one uncompressed byte does.
+    /// Paths of compressed files of at least `min_bytes` that are new or changed since `old`. Such files make a patch
+    /// large, because a small change to their content changes all their compressed bytes.
     pub(crate) fn changed_compressed(&self, old: &Self, min_bytes: u64) -> io::Result<Vec<&str>> {
         let known = old.files()?;
         let mut paths = Vec::new();

@@ -34,8 +34,8 @@ pub(crate) trait BaseTree {
 }
 
 /// Applies `patch` to `old`, and writes the new tree into `staging`, an empty directory. `record` lists the entries of
-/// the old release's artifact. Writing stops at the limits in `expected`, the signed content. `should_continue` is
-/// polled regularly.
+/// the old release's artifact. Fails if the new tree exceeds or differs from `expected`, the signed size and digest.
+/// `should_continue` is polled regularly.
 pub(crate) fn unpack_patched(
     old: &dyn BaseTree,
     record: EntryList,
@@ -63,7 +63,8 @@ pub(crate) fn unpack_patched(
     Ok(unpacked)
 }
 
-/// Packs a tree into the artifact that it was unpacked from. `record` lists the entries of that artifact.
+/// Rebuilds the original artifact from an installed tree, writes it to `out`, and returns its manifest. `record` lists
+/// the artifact's entries.
 pub(crate) fn repack(
     tree: &dyn BaseTree,
     record: EntryList,

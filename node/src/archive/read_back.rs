@@ -23,9 +23,9 @@ use crate::platform::file::{FileKind, FileStat};
 /// For each file's path in a tree: the file's digest, and its file system metadata when it was hashed.
 pub(crate) type FileDigests = BTreeMap<Vec<u8>, (Digest, FileStat)>;
 
-/// Reads back the directory `root` at `path`, into which `entries` were written. Returns the digests of the whole
-/// content and of each file. Fails if an entry is missing or an extra one exists. `should_continue` is polled
-/// regularly.
+/// Reads a newly unpacked tree back from disk, and returns the digests of the whole content and of each file. `root` is
+/// the tree's open directory, and `path` its location. Fails unless the tree contains exactly `entries`.
+/// `should_continue` is polled regularly.
 pub(super) fn read_back(
     root: &Dir,
     path: &Path,

@@ -105,7 +105,7 @@ impl PackPlan {
         Ok(file)
     }
 
-    /// Fails if `file` has changed since it was listed.
+    /// Fails if `file`, the open file of `planned`, has changed since the tree was scanned.
     pub(super) fn require_same(&self, planned: &PlannedEntry, file: &File) -> Result<(), ArchiveError> {
         let stat = FileStat::of(file).map_err(|error| self.error("inspect", &planned.entry.path, error))?;
         if stat == planned.stat { Ok(()) } else { Err(self.changed(&planned.entry.path)) }

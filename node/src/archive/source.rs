@@ -39,7 +39,7 @@ pub(crate) fn decode_error(path: &Path, error: io::Error) -> ArchiveError {
     }
 }
 
-/// An artifact file, opened for one reader.
+/// An open artifact file, with the metadata that it had when opened, so that a change can be detected.
 #[derive(Debug)]
 pub(super) struct ArtifactFile {
     path: PathBuf,
@@ -109,7 +109,7 @@ pub(crate) fn digest(mut content: impl Read) -> io::Result<Digest> {
     }
 }
 
-/// Reads once, and retries if a signal interrupts the read.
+/// Makes one `read` call, and repeats the call if a signal interrupts it. Returns the number of bytes read.
 pub(super) fn read_some(reader: &mut (impl Read + ?Sized), buffer: &mut [u8]) -> io::Result<usize> {
     loop {
         match reader.read(buffer) {

@@ -84,7 +84,8 @@ pub(super) fn append(file: &mut File, bytes: &[u8], is_end: bool) -> io::Result<
 }
 
 impl<'a> StagingWriter<'a> {
-    /// Opens the directory at `path`, which must be empty. `should_continue` is polled regularly.
+    /// Creates a writer for the staging directory at `path`, which must be empty. The writer polls `should_continue`
+    /// regularly.
     pub(crate) fn open(
         path: &Path,
         allow_setuid: bool,

@@ -10,7 +10,8 @@ use updraft_protocol::names::windows_name_error;
 
 use super::entry::{EntryError, EntryObject, EntryProblem, ValidEntry};
 
-/// Validates the entries of one tree for Windows. Each directory must be followed by its contents.
+/// Checks that Windows can store the entries of one tree. Expects the entries in archive order: each directory before
+/// its contents.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct WindowsValidator {
     /// For each ancestor directory of the latest entry, a map from the case-folded name of each child to its verbatim
@@ -19,7 +20,7 @@ pub(super) struct WindowsValidator {
 }
 
 impl WindowsValidator {
-    /// Fails if Windows cannot store this entry beside the earlier ones.
+    /// Fails if Windows cannot store `entry`, or if `entry` clashes with an earlier entry.
     pub(super) fn check(&mut self, entry: &ValidEntry) -> Result<(), EntryError> {
         let refused = |reason| Err(EntryError::new(entry.path.as_bytes(), EntryProblem::NotOnWindows(reason)));
         if entry.path.is_root() {

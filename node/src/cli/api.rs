@@ -44,8 +44,8 @@ pub(crate) fn call<R: DeserializeOwned>(
     Ok(decode(call_with(ApiClient::connect(data_dir)?, request, Vec::new(), output)?)?)
 }
 
-/// Like [`call`], but if no node is running, starts one in this process, offline and with the rights of the directory's
-/// owner. `files` are the open files for the paths in the request, in the same order.
+/// Sends a request to the node in `data_dir`. If no node is running, starts an offline node in this process, with the
+/// rights of the directory's owner. `files` are the open files for the paths in the request, in the same order.
 pub(crate) fn call_or_start<R: DeserializeOwned>(
     data_dir: &Path,
     request: ApiRequest,
@@ -84,7 +84,7 @@ pub(super) fn call_offline(
     })
 }
 
-/// Like [`call`], but over an existing connection and with open files.
+/// Sends a request and its open `files` over the connection `client`, and shows progress until the response arrives.
 pub(crate) fn call_with(
     client: ApiClient,
     request: &ApiRequest,
@@ -107,7 +107,7 @@ pub(crate) fn call_with(
     result
 }
 
-/// Like [`call_with`], but for a node that runs in this process.
+/// Sends a request to a node that runs in this process, and shows progress until the response arrives.
 pub(super) async fn call_in_process(
     node: &RunningNode,
     request: ApiRequest,

@@ -328,8 +328,9 @@ fn render_applied(view: &ApplyView, _painter: Painter) -> String {
     format!("applied: {} (head {})\n", roles.join(", "), view.timestamp_version)
 }
 
-/// Drafts a ceremony for a change. With `sign_now`, signs it with the local keys and applies it if that meets the
-/// thresholds. Otherwise writes a file for the other key holders.
+/// Drafts a ceremony for `change`. With `sign_now`, signs the draft with the local keys, and applies the change if
+/// these signatures meet the thresholds. If the change is not applied, writes a ceremony file for the key holders to
+/// sign.
 pub(crate) fn propose(
     change: TrustChange,
     sign_now: bool,

@@ -74,7 +74,7 @@ fn render(config: &EffectiveConfig) -> String {
     head + &render_toml(config.values.iter(), |source| format!("  # {source}"))
 }
 
-/// Renders settings as TOML, each followed by the text that `remark` returns.
+/// Renders settings as TOML. `remark` returns the text to append to a setting, given the setting's source.
 pub(super) fn render_toml<'v>(
     values: impl Iterator<Item = &'v SettingView>,
     remark: impl Fn(SettingSource) -> String,

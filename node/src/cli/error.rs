@@ -90,7 +90,7 @@ impl CommandError {
         self.code
     }
 
-    /// Whether the error is not printed, because it only means that the program reading stdout has closed it.
+    /// Whether the error must not be printed. True if the error only means that the reader of stdout closed the pipe.
     pub(crate) fn is_silent(&self) -> bool {
         self.code == ExitCode::Ok
     }

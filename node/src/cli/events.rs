@@ -18,7 +18,8 @@ pub(crate) struct EventsArgs {
     /// Follow new events, also across restarts of the node
     #[arg(long, short)]
     pub follow: bool,
-    /// Start after the event with this number (`seq` with --json); the node remembers 1,000 events since its start
+    /// Start after the event with this number (`seq` with --json); the node keeps its last 1,000 events until it
+    /// restarts
     #[arg(long, value_name = "SEQ")]
     pub since: Option<u64>,
 }

@@ -20,13 +20,13 @@ pub(crate) struct FailoverArgs {
     /// Fail over to this seed: take over as leader from the seed that publishes into this bucket
     #[arg(long, value_name = "s3://NAME", conflicts_with = "bucket")]
     pub take_over: Option<BucketAddress>,
-    /// The leader's file bucket.key; needed only the first time
+    /// The path of a copy of the leader's bucket.key file; needed only the first time
     #[arg(long, value_name = "FILE")]
     pub bucket_key: Option<PathBuf>,
 }
 
 impl FailoverArgs {
-    /// Returns `flags`, with the bucket of `--take-over` as the `bucket` setting if that flag is given.
+    /// Returns `flags` with the `bucket` setting replaced by the value of `--take-over`, if given.
     pub(super) fn settings(&self, flags: ConfigLayer) -> ConfigLayer {
         let bucket = self.take_over.clone().map(|address| BucketOrOff(Some(address)));
         ConfigLayer { bucket: bucket.or(flags.bucket), ..flags }
@@ -44,8 +44,8 @@ impl FailoverArgs {
         text.map(Some).map_err(|error| CommandError::usage(format!("--bucket-key: {}: {error}", path.display())))
     }
 
-    /// Stores the bucket key and, with `--take-over`, makes this seed the leader. If the data directory has no
-    /// configuration, it gets the old leader's configuration.
+    /// Stores the bucket key and, with `--take-over`, makes this seed the leader. A seed without a configuration file
+    /// adopts the old leader's configuration.
     pub(super) async fn run(
         &self,
         key: Option<Zeroizing<String>>,

@@ -54,10 +54,10 @@ pub(crate) struct GenerateArgs {
 pub(crate) struct ExportArgs {
     /// The name of the key
     pub name: String,
-    /// The file; it must not exist
+    /// Write the key to this file, which must not exist
     #[arg(long, value_name = "FILE")]
     pub output: PathBuf,
-    /// Delete the local key after it was copied
+    /// Move the key: delete the local key after the export
     #[arg(long = "move")]
     pub moves: bool,
     #[command(flatten)]

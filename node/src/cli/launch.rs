@@ -50,7 +50,8 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 pub(crate) struct LaunchArgs {
-    /// The install directory of the node itself; while it is empty, this program runs as the node
+    /// The directory in which Updraft installs its own updates; until one is installed, the launcher's own executable
+    /// runs as the node
     #[arg(long, value_name = "DIR")]
     pub dir: PathBuf,
     /// The path of the program, relative to `current` in the install directory
@@ -68,7 +69,7 @@ pub(crate) struct LaunchArgs {
     /// Liveness timeout: restart a program that has not responded for this many milliseconds
     #[arg(long, value_name = "MS", default_value_t = 20_000, value_parser = clap::value_parser!(u64).range(1_000..))]
     pub hung_ms: u64,
-    /// Run the program in this process, and exit when the launcher with this process id does
+    /// The process id of the parent launcher: run the program in this process, and exit when that launcher exits
     #[arg(long, value_name = "PID", hide = true)]
     pub beneath: Option<u32>,
     /// Arguments of the program

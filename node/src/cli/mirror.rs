@@ -54,8 +54,8 @@ pub(crate) struct MirrorArgs {
     /// Copy only the releases of this product; repeatable [default: all products]
     #[arg(long = "product", value_name = "PRODUCT")]
     pub products: Vec<Product>,
-    /// For air-gapped machines: add a ticket, and do not encrypt releases. Anybody with the copy can read them, and
-    /// enrol
+    /// For air-gapped machines: leave releases unencrypted, and add a ticket. Anybody with the copy can read the
+    /// releases and enrol a machine
     #[arg(long)]
     pub plain: bool,
     /// First verify every release in the directory, and rewrite damaged ones

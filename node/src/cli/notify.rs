@@ -13,7 +13,8 @@ pub(crate) enum NotifyCommand {
     Test,
 }
 
-/// Requests the node to send the test alarms, because it may run as another user with other permissions.
+/// Runs `updraft notify test`. The node sends the test alarms, not this process, because the node may run as another
+/// user with other permissions.
 pub(crate) fn run(command: NotifyCommand, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let NotifyCommand::Test = command;
     let view: TestAlarmView = api::call(&global.data_dir()?, &ApiRequest::TestAlarm {}, output)?;

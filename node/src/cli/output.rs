@@ -112,7 +112,7 @@ impl Output {
         self.json
     }
 
-    /// Whether stderr is a terminal, on which a line can be redrawn.
+    /// Whether stderr is a terminal on which a progress line can be redrawn in place.
     pub(crate) fn can_redraw(&self) -> bool {
         self.live
     }

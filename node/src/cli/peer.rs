@@ -61,8 +61,8 @@ pub(crate) struct PeerArgs {
     pub node: ConfigLayer,
 }
 
-/// Reads the ticket of `--join`: the text itself, a file, or a directory with a copy of the repository. The directory
-/// also becomes the first web seed.
+/// Reads the ticket of `--join`. `text` is the ticket itself, the path of a ticket file, or the path of a directory
+/// with a copy of the repository. Such a directory also becomes the first web seed.
 pub(super) fn read_ticket(text: &str) -> Result<Ticket, CommandError> {
     if text.trim_start().starts_with("updraft1:") {
         return text.parse().map_err(|error| CommandError::usage(format!("--join: {error}")));

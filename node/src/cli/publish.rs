@@ -128,7 +128,7 @@ fn render(view: &PublishView) -> String {
     text
 }
 
-/// Removes old releases from a product's list, and signs the list for another year.
+/// Retires old releases: removes them from a product's release list, and re-signs the list with a validity of one year.
 pub(crate) fn retire(args: RetireArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let response = args.seed.submit::<RetireView>(&global.data_dir()?, ApiRequest::Retire(args.request), output)?;
     output.print(&response.view, |view, _| render_retired(view))?;

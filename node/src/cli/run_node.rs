@@ -26,7 +26,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Maximum time that a stopped node needs to free its directory and ports.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(10);
-/// The `retry_for` value with which `launch_or_stand_by` does not retry a failed start.
+/// A retry period of zero: `launch_or_stand_by` does not retry a failed start.
 pub(super) const NO_RETRY: Duration = Duration::ZERO;
 
 /// Number of threads that serve connections: half the number of processors. The remaining processors hash, read and

@@ -18,7 +18,7 @@ pub(crate) enum MetadataCommand {
     Trust,
 }
 
-/// Marks the node's clock as trusted.
+/// Runs `updraft clock trust`, which marks the node's clock as trusted.
 pub(crate) fn trust_clock(
     ClockCommand::Trust: ClockCommand,
     global: &GlobalArgs,

@@ -18,7 +18,7 @@ use self::steps::{DiskStep, emit_step};
 use crate::platform::dir::Dir;
 use crate::platform::file::{self, FileKind, FileStat, create_new, create_public_dir, set_mode, sync_directory};
 
-/// Name prefix of every temporary file and link. No state file may have it.
+/// Name prefix of every temporary file and link. The name of a state file must never start with this prefix.
 pub(crate) const TEMP_PREFIX: &str = ".updraft-tmp-";
 
 /// Whether `name` starts with the prefix of Updraft's temporary files.
@@ -55,8 +55,8 @@ pub(crate) fn write(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     write_synced(path, mode, |_| Ok(bytes.to_vec()))
 }
 
-/// Like [`write()`], but the first line of the file is its own creation time (birth time). No tool can set that time,
-/// so in a copy the line does not match: see [`is_copy`].
+/// Atomically writes a file whose copies can be detected with [`is_copy`]. The file's creation time is written as its
+/// first line, before `bytes`. A copy has another creation time, which no tool can set.
 pub(crate) fn write_original(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     write_synced(path, mode, |new| Ok([birth_line(new)?.as_bytes(), bytes].concat()))
 }
@@ -105,8 +105,8 @@ pub(crate) fn sync_dir(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Creates the directory at `path` and its missing ancestors, accessible to all users. After `Ok` the directories
-/// survive a power cut, as do other new entries of the synced parent directories.
+/// Creates the directory at `path` and its missing ancestors, accessible to all users. Syncs their parent directories,
+/// so after `Ok` all new entries in those parents survive a power cut.
 pub(crate) fn make_dirs(path: &Path) -> io::Result<()> {
     match create_public_dir(path) {
         Ok(()) => {}

@@ -32,7 +32,8 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(20);
 
 const USER_AGENT: &str = concat!("updraft/", env!("CARGO_PKG_VERSION"));
 
-/// The client for simple servers on this machine and in its network: one connection per request, without TLS.
+/// The HTTP client for simple servers on this machine or in its local network. Uses one connection per request, no
+/// proxy and no TLS.
 pub(crate) static DIRECT_CLIENT: LazyLock<Client> = LazyLock::new(|| {
     let client = Client::builder()
         .user_agent(USER_AGENT)
@@ -115,7 +116,7 @@ pub(crate) async fn read_body(mut response: Response, name: &str, max_bytes: u64
     Ok(bytes)
 }
 
-/// Describes an error by its root cause, without the URL, which the reader knows.
+/// Describes an HTTP error by its root cause. Omits the URL, which the user already knows.
 pub(crate) fn describe_error(error: &reqwest::Error) -> String {
     let mut cause = None;
     let mut next = error.source();

@@ -2,8 +2,8 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Locks `mutex`, ignoring poisoning. A thread that panicked while holding the lock left consistent state, because
-/// every critical section changes its fields together at its end.
+/// Locks `mutex`, ignoring poisoning. This is safe because every critical section makes all its changes together at its
+/// end, so a panic leaves the state consistent.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -86,7 +86,7 @@ pub struct PublishRequest {
     #[arg(skip)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source_date_epoch: Option<i64>,
-    /// Retire all but the newest N versions and those that a channel needs
+    /// Keep the newest N versions and any version that a channel needs; retire the rest
     #[arg(long, value_name = "N", default_value_t = KEPT_VERSIONS, value_parser = clap::value_parser!(u32).range(1..))]
     #[serde(default = "kept_versions")]
     pub keep: u32,

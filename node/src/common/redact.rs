@@ -11,8 +11,8 @@ const MAX_WORD_CHARS: usize = 64;
 /// the claim of a ticket as `Debug` prints them, and the output of a command in a message.
 const SECRET_MARKERS: [&str; 5] = [" command: ", " Command(", " output: ", " claim: ", " said: "];
 
-/// Returns `text` with its secrets redacted: tickets, tokens, commands and their output, and everything in an HTTP URL
-/// but its scheme, host and port. The path of a URL is the secret of a webhook, and may hold the token of a web seed.
+/// Returns `text` with its secrets redacted: tickets, tokens, commands and their output. An HTTP URL keeps only its
+/// scheme, host and port, because its path may contain a webhook's secret or a web seed's token.
 pub(crate) fn redact(text: &str) -> String {
     let end = SECRET_MARKERS.iter().filter_map(|marker| Some(text.find(marker)? + marker.len())).min();
     let text = end.map_or_else(|| text.to_owned(), |end| format!("{}{REDACTED}", &text[..end]));

@@ -38,8 +38,8 @@ pub fn check_dialable(text: &str) -> Result<String, String> {
     problem.map_or_else(|| Ok(text.to_owned()), |reason| Err(invalid_address(text, reason)))
 }
 
-/// Returns the `external` addresses, plus a QUIC address for each TCP address on whose port the node also listens for
-/// QUIC. TCP alone fails in networks that silently drop large packets (MTU black holes).
+/// Returns the `external` addresses, and adds the matching QUIC address for each TCP address if `listen` has QUIC on
+/// the same port. QUIC is added because TCP fails in networks that silently drop large packets (MTU black holes).
 pub(crate) fn with_quic(mut external: Vec<String>, listen: &[String]) -> Vec<String> {
     let quic = |address: &String| {
         let (host, rest) = address.split_once("/tcp/")?;

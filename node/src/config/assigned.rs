@@ -58,7 +58,8 @@ impl TryFrom<Map<String, Value>> for AssignedTemplate {
 }
 
 impl AssignedTemplate {
-    /// The directory below which a node from the Updraft package installs assigned products.
+    /// The parent directory of the install directories of assigned products, on a machine that uses the Updraft
+    /// package.
     pub(crate) const PACKAGED_DIR: &str = service::APPS;
 
     fn new(directory: &str, restart: Option<&str>) -> Self {

@@ -66,8 +66,8 @@ pub(super) fn check(config: &NodeConfig) -> Result<(), String> {
 }
 
 /// Returns warnings about settings that have no effect in this configuration. `is_set` returns whether a key was set
-/// explicitly. Missing subscriptions cause no warning, because the node may remember subscriptions that are not
-/// configured.
+/// explicitly. A configuration without subscriptions causes no warning, because the node may have stored subscriptions
+/// of its own.
 pub(super) fn no_effect_warnings(config: &NodeConfig, is_set: &dyn Fn(&str) -> bool) -> Vec<String> {
     let is_seed = config.role == NodeRole::Seed;
     let (limits, subscriptions) = (&config.settings.limits, &config.subscriptions);

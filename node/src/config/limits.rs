@@ -21,7 +21,7 @@ use updraft_protocol::text::quote;
 use super::text::RateLimit;
 use crate::engine::io::{InvalidDays, InvalidOffset, RateCaps, TimeWindow, Weekdays, ZoneOffsets};
 
-/// The `time_zone` value that means this machine's own time zone, which is the default.
+/// The default value of the `time_zone` setting: use this machine's own time zone.
 pub(crate) const LOCAL: &str = "local";
 /// Unix time from which a zone's transitions are loaded: 2026-01-01.
 const TRANSITIONS_FROM_S: i64 = 1_767_225_600;

@@ -88,16 +88,17 @@ pub(crate) struct ConfigLayer {
     /// The platform whose releases this node installs [default: what this program was built for]
     #[arg(long, value_name = "PLATFORM")]
     pub platform: Option<Platform>,
-    /// Maximum number of connected peers; a few more connections are kept in reserve [default: 64]
+    /// Maximum number of connected peers; a few reserve slots come on top of this number [default: 64]
     #[arg(long, value_name = "N")]
     pub max_peers: Option<usize>,
     /// Releases to keep in an install directory, including the running one [default: 2]
     #[arg(long, value_name = "N")]
     pub keep_releases: Option<u32>,
-    /// Keep fewer old releases of mirrored products if artifacts exceed this size, such as 20GiB [default: off]
+    /// Size limit for stored artifacts, such as 20GiB; above it, fewer old releases of mirrored products are kept
+    /// [default: off]
     #[arg(long, value_name = "SIZE|off")]
     pub cache_limit: Option<SizeLimit>,
-    /// Seconds that a starting seed waits for known peers before it signs.
+    /// Seconds that a starting seed waits before it signs, so that it can adopt newer metadata from known peers.
     #[arg(skip)]
     pub adopt_wait_seconds: Option<u32>,
     /// High availability: a seed also publishes into this bucket, such as `s3://updates?region=eu-central-1`, so that a
@@ -122,8 +123,8 @@ pub(crate) struct ConfigLayer {
     /// Times at which lower rate limits apply.
     #[arg(skip)]
     pub limit_windows: Option<Vec<LimitWindow>>,
-    /// Limit the copies of each artifact that a seed sends to peers, such as 1.2; a piece that no other peer has is
-    /// always sent [default: off]
+    /// Limit a seed's upload to peers to this multiple of each artifact's size, such as 1.2; a piece that no other peer
+    /// has is always sent [default: off]
     #[arg(long, value_name = "COPIES|off")]
     pub egress_budget: Option<EgressBudget>,
     /// Fallback source for files that no peer has: an HTTP server or CDN with the repository, or a directory with a

@@ -25,7 +25,7 @@ pub struct SubscriptionConfig {
     pub shared: Shared,
     /// Whether the node's HTTP server offers the files of the installed release.
     pub serve: bool,
-    /// The platforms whose builds a mirror holds.
+    /// The platforms for which the node stores builds, if it mirrors the product.
     pub platforms: MirrorPlatforms,
 }
 

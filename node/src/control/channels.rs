@@ -34,7 +34,7 @@ pub struct ChannelRow {
     /// The channel's signed policy. Fields that have their default value are left out of the JSON.
     #[serde(flatten)]
     pub policy: ChannelPolicy,
-    /// The share of nodes that may install now, if the channel is not paused.
+    /// The percentage of nodes that may install the channel's release now, unless the channel is paused.
     pub rollout_percent: u8,
     /// The security floor: nodes install nothing older.
     pub floor: Option<Version>,

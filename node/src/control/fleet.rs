@@ -37,11 +37,12 @@ pub struct FleetRequest {
     #[arg(long, value_name = "ORDER", value_enum, default_value_t)]
     #[serde(default)]
     pub sort: FleetOrder,
-    /// Only outdated machines, with the reason, who can unblock them, and when they will update
+    /// Only outdated machines, each with the reason, who must act, and when it will update
     #[arg(long = "why")]
     #[serde(default)]
     pub outdated: bool,
-    /// Only machines where each of these words is in the name, a label, a version or the reason
+    /// Only machines that match all of these words. A word can match the name, a label, a version or the reason for the
+    /// machine's state
     #[arg(long, value_name = "WORDS")]
     #[serde(default)]
     pub search: Option<String>,
@@ -133,7 +134,7 @@ pub struct FleetChannel {
 /// The number of nodes with one version and state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CountRow {
-    /// `None` if the nodes run no version that the seed knows.
+    /// The version that the counted nodes run. `None` if they run no version that the seed knows.
     pub version: Option<Version>,
     pub state: MachineState,
     pub gate: Option<GateName>,
@@ -148,7 +149,7 @@ pub struct ReasonRow {
     /// The reason that the nodes of the group report. `None` unless all report the same reason.
     pub reason: Option<String>,
     pub nodes: u64,
-    /// The earliest time at which the gate opens for a node of the group. `opens_last` is the latest such time.
+    /// The earliest time at which the blocking gate lets a node of the group install.
     pub opens_first: Option<UtcTime>,
     pub opens_last: Option<UtcTime>,
 }
@@ -176,8 +177,8 @@ pub struct FleetNode {
     pub last_seen: UtcTime,
     /// The most urgent state among the node's products. `None` if nothing is installed.
     pub state: Option<MachineState>,
-    /// The time since which the node's failure reports count towards the automatic halt of a rollout. `None` if they do
-    /// not count yet.
+    /// The time since which the node has a vote in halting a rollout: its failure reports count towards an automatic
+    /// halt. `None` if the node has no vote yet.
     pub may_vote_since: Option<UtcTime>,
     pub products: Vec<FleetProduct>,
 }
@@ -187,7 +188,7 @@ pub struct FleetProduct {
     pub product: Product,
     pub channel: Channel,
     pub runs: Option<Version>,
-    /// The node's status for the release that its channel offers.
+    /// The node's current status with regard to the release that its channel offers.
     #[serde(flatten)]
     pub now: MachineStatus,
     /// The node's report on its most recent install of the product.

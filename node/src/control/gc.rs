@@ -14,8 +14,7 @@ pub struct DiskView {
     pub artifacts_bytes: u64,
     /// Bytes used by unpacked releases.
     pub releases_bytes: u64,
-    /// Bytes used by files that programs or people wrote into a release, and that were kept when the release was
-    /// removed.
+    /// Bytes used by `kept/`, which preserves the files that programs or people added to releases that are now removed.
     pub kept_bytes: u64,
     /// Bytes used by files that are being written, and by leftovers of interrupted steps.
     pub unfinished_bytes: u64,
@@ -33,7 +32,7 @@ pub struct GcView {
     /// The cache size in bytes above which a mirror removes old releases. `None` means no limit.
     pub cache_limit_bytes: Option<u64>,
     pub artifacts: Vec<GcArtifact>,
-    /// The contents of the install directories.
+    /// The unpacked releases and leftover directories in the install directories.
     pub trees: Vec<GcTree>,
     /// The disk usage after the garbage collection.
     pub disk: DiskView,
@@ -45,13 +44,13 @@ pub struct GcView {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GcArtifact {
     pub sha256: Digest,
-    /// `None` if signed metadata does not list the artifact.
+    /// The product that the artifact belongs to. `None` if signed metadata does not list the artifact.
     pub product: Option<Product>,
     pub version: Option<String>,
     pub platform: Option<Platform>,
     /// Bytes on the disk.
     pub size_bytes: u64,
-    /// Whether garbage collection removes the artifact, or would remove it in a dry run.
+    /// Whether the artifact is garbage and so is removed. A dry run only reports this.
     pub goes: bool,
     pub reason: String,
 }
@@ -64,10 +63,10 @@ pub struct GcTree {
     pub product: Product,
     /// The subdirectory of the install directory that holds the tree: `releases`, `kept` or `staging`.
     pub place: String,
-    /// The name of the tree's directory inside `place`.
+    /// The name of the tree's own directory, which is inside `releases/`, `kept/` or `staging/`.
     pub name: String,
     pub size_bytes: u64,
-    /// Whether garbage collection removes the tree, or would remove it in a dry run.
+    /// Whether the directory tree is garbage and so is removed. A dry run only reports this.
     pub goes: bool,
     pub reason: String,
     /// The id of a process that uses the tree, if there is one.

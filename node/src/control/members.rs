@@ -12,12 +12,13 @@ use updraft_protocol::units::parse_duration;
 use crate::config::address::check_dialable;
 use crate::config::web_seed::WebSeedUrl;
 
-/// A request for a ticket with these limits. A peer responds with the ticket that it enrolled with.
+/// A request for a join ticket, with the limits that the ticket should have. A peer creates no ticket: it returns the
+/// one that it enrolled with.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Args, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TicketRequest {
-    /// The name of the ticket, such as a customer's: `fleet` shows which machines enrolled with it, and `revoke` closes
-    /// it [default: default]
+    /// The name of the ticket, such as a customer's name. `fleet` lists machines by this name, and `revoke` accepts it
+    /// [default: default]
     #[arg(long, value_name = "NAME")]
     pub name: Option<Label>,
     /// Limit the enrolled machines to this product; repeatable [default: all products]
@@ -58,10 +59,11 @@ pub struct RevokeRequest {
     /// Revoke the ticket or token of this name, and all machines that enrolled with it
     #[arg(long, value_name = "NAME", conflicts_with = "machines")]
     pub ticket: Option<Label>,
-    /// Close the ticket only for new enrolments. Tokens of this name stay valid
+    /// Keep the machines that have already enrolled, and only stop new enrolments with the ticket. Tokens of the same
+    /// name stay valid
     #[arg(long, requires = "ticket", conflicts_with = "machines")]
     pub keep_machines: bool,
-    /// To revoke from another machine than the seed: a private key of the role `members`
+    /// A private key of the role `members`. Needed to revoke from a machine other than the seed
     #[arg(long, value_name = "FILE")]
     pub key: Option<PathBuf>,
 }

@@ -163,7 +163,7 @@ pub enum ApiRequest {
     Apply { path: PathBuf },
 }
 
-/// Maximum length of the reason for a hold. Bounds the size of every status.
+/// Maximum length of the reason that an operator gives for a hold, in bytes. Keeps status responses small.
 pub(crate) const MAX_REASON_BYTES: usize = 512;
 
 fn yes() -> bool {
@@ -181,7 +181,7 @@ pub struct RetireRequest {
     #[arg(value_name = "VERSION", value_parser = parse_version, conflicts_with = "keep")]
     #[serde(default)]
     pub versions: Vec<Version>,
-    /// Retire all but the newest N versions and those that a channel needs [default: 20]
+    /// Keep the newest N versions and those that a channel needs, and retire the rest [default: 20]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     #[serde(default)]
     pub keep: Option<u32>,
@@ -273,7 +273,7 @@ pub struct RequestProgress {
 }
 
 impl RequestProgress {
-    /// Creates a progress report for work without network traffic.
+    /// Creates a progress report for local work, which causes no network traffic.
     pub(crate) fn local(phase: ProgressPhase, bytes_done: u64, bytes_total: Option<u64>) -> Self {
         Self {
             phase,

@@ -65,7 +65,8 @@ impl ReplySender {
         self.shared.update(|queue| queue.progress = Some(progress));
     }
 
-    /// Queues an event. If the queue is full, the oldest event of the most frequent kind is dropped and counted.
+    /// Queues an event for the client. A full queue drops the oldest event of the kind that it holds most of, and
+    /// counts the drop.
     pub(crate) fn event(&self, event: EventView) {
         self.shared.update(|queue| {
             queue.events.push_back(event);
@@ -79,7 +80,7 @@ impl ReplySender {
         });
     }
 
-    /// Sends the result. Everything sent after it is ignored.
+    /// Sends the request's final result to the client. Later progress reports, events and results are ignored.
     pub(crate) fn finish(&self, result: Result<ApiResponse, ErrorBody>) {
         self.shared.update(|queue| {
             queue.result = Some(result);

@@ -51,7 +51,8 @@ pub(crate) struct VerifyRow {
     pub damage: Option<String>,
     /// A description of the release's files that were modified after the install. `None` if there are none.
     pub changed: Option<String>,
-    /// A description of the files that were added after the install. `None` if there are none.
+    /// A description of the foreign files: files added to the release's directory after the install. `None` if there
+    /// are none.
     pub foreign: Option<String>,
 }
 
@@ -72,7 +73,7 @@ pub(crate) struct HoldView {
     pub held: Vec<HoldRow>,
 }
 
-/// A version that an operator has excluded from installs.
+/// A hold: an operator's order not to install one version, or any update, in an install directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HoldRow {
     pub directory: PathBuf,
@@ -92,7 +93,8 @@ pub struct TicketView {
     pub fingerprint: String,
     pub repository: Digest,
     pub addresses: Vec<String>,
-    /// Whether the ticket has addresses, and all of them are private: machines in other networks cannot use them.
+    /// Whether the ticket lists only private network addresses, which machines in other networks cannot reach. False if
+    /// it lists no address.
     pub private: bool,
 }
 
@@ -145,8 +147,8 @@ pub struct PublishView {
     pub version: String,
     pub platform: Platform,
     pub channel: Channel,
-    /// The stages of the rollout, as text. `None` if there are no stages: either all machines get the release now, or
-    /// no machine gets it yet.
+    /// The stages of the rollout, as text. `None` without a staged rollout, that is, if the release is offered to all
+    /// machines or to none.
     pub rollout: Option<String>,
     /// The artifact's target path in the TUF repository.
     pub target: String,

@@ -12,7 +12,8 @@ use url::form_urlencoded;
 use super::error::ApiRejection;
 use super::messages::ApiRequest;
 
-/// Every route: its method and the name of its [`ApiRequest`]. Requests that change nothing are `GET`.
+/// All routes of the local API, as pairs of an HTTP method and the name of an [`ApiRequest`]. Read-only requests use
+/// `GET`.
 pub(crate) const ROUTES: [(&str, &str); 28] = [
     ("GET", "status"),
     ("GET", "peers"),
@@ -105,8 +106,8 @@ fn decode_fields<'de, D: Deserializer<'de>>(name: &str, fields: D) -> Result<Api
     ApiRequest::deserialize(MapAccessDeserializer::new(named))
 }
 
-/// Encodes a request as HTTP/1.0, headers included. That version has no chunked encoding and ends the response by
-/// closing the connection, so the client can read the response line by line.
+/// Encodes a request as HTTP/1.0, headers included. HTTP/1.0 is used because its responses are never chunked and end
+/// when the connection closes, so the client can simply read lines.
 ///
 /// # Errors
 ///

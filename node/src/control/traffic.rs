@@ -7,7 +7,8 @@ use updraft_protocol::time::UtcTime;
 
 use crate::engine::transfer::limits::EffectiveLimit;
 
-/// Formats `bytes` as a multiple of `size_bytes`, rounded down to two decimals: `1.05` means 1.05 copies.
+/// Formats the number of copies of a file of `size_bytes` that `bytes` amounts to, rounded down to two decimals, such
+/// as `1.05`.
 pub(crate) fn format_copies(bytes: u64, size_bytes: u64) -> String {
     let hundredths = u128::from(bytes) * 100 / u128::from(size_bytes.max(1));
     format!("{}.{:02}", hundredths / 100, hundredths % 100)
@@ -27,8 +28,8 @@ pub struct LimitsView {
 /// Traffic since the node started. The counters cover block payloads unless stated otherwise.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct TrafficView {
-    /// Bytes of blocks received, excluding `bytes_unsolicited`. Once its piece is complete, each byte is also counted
-    /// in `bytes_duplicate`, `bytes_rejected` or one of the `bytes_from_*` fields.
+    /// Bytes of requested blocks that were received. When a piece is complete, its bytes are also added to
+    /// `bytes_duplicate`, `bytes_rejected` or one of the `bytes_from_*` fields.
     pub bytes_in: u64,
     pub bytes_out: u64,
     pub bytes_out_http: u64,
@@ -45,7 +46,7 @@ pub struct TrafficView {
     pub bytes_reused: u64,
     /// Bytes that arrived without a request, and were dropped.
     pub bytes_unsolicited: u64,
-    /// The part of `bytes_out` that this node uploaded for the first time, without repeated uploads of a piece.
+    /// Bytes sent in the first upload of each piece. Equals `bytes_out` minus repeated uploads.
     pub bytes_out_first: u64,
     pub bytes_control_in: u64,
     pub bytes_control_out: u64,
@@ -102,7 +103,7 @@ pub struct ReleaseTraffic {
 pub struct TrafficTotals {
     /// The number of machines that began to install the release. Only a seed knows this number.
     pub installs: u64,
-    /// Bytes that the machines counted in `installs` would need if each downloaded the release in full.
+    /// Bytes that full downloads of the release would take, summed over all machines that began to install it.
     pub bytes_needed: u64,
     /// Bytes that this node has sent, including over HTTP.
     pub bytes_sent: u64,
@@ -137,7 +138,7 @@ pub struct ArtifactView {
     /// Bytes sent over HTTP, which `bytes_sent` does not include.
     pub bytes_sent_http: u64,
     pub bytes_sent: u64,
-    /// The part of `bytes_sent` that this node uploaded for the first time, without repeated uploads of a piece.
+    /// Bytes sent in the first upload of each piece. Equals `bytes_sent` minus repeated uploads.
     pub bytes_sent_first: u64,
     /// The peers and web seeds that the artifact was downloaded from: at most 16, sorted by bytes, the most first.
     pub sources: Vec<SourceRow>,

@@ -61,7 +61,8 @@ pub struct StatusView {
     pub standing: Standing,
     /// The reason why a seed refuses to admit this node. `None` if the node is not refused.
     pub refused: Option<Refusal>,
-    /// The text of an alarm, with advice, if this node is a seed and another seed runs with the same keys.
+    /// A warning, with advice, that another seed runs with the same keys as this seed. `None` if there is no such
+    /// conflict.
     pub second_seed: Option<String>,
     pub peer_id: String,
     /// The name of the machine.
@@ -96,13 +97,13 @@ pub struct StatusView {
 pub struct ReachabilityView {
     #[serde(deserialize_with = "if_known")]
     pub state: Reachability,
-    /// The node's public address, as a seed observes it. `None` if that address is the node's own, without NAT.
+    /// The public address of the node's NAT router, as a seed observes it. `None` if the node is not behind NAT.
     pub outer_address: Option<String>,
     /// The public address from which the router forwards a port to the node. Only with the setting `map_port`.
     pub forwarded_address: Option<String>,
     /// The reason why the router forwards no port to the node. Only with the setting `map_port`.
     pub forwarding_error: Option<String>,
-    /// The number of hole punching attempts that led to a session.
+    /// The number of hole punching attempts (introductions) that led to a connection.
     pub introductions_connected: u64,
     pub introductions_failed: u64,
 }
@@ -117,7 +118,7 @@ pub struct ClockView {
     pub reason: Option<String>,
 }
 
-/// Whether a seed can sign metadata.
+/// A seed's ability to sign metadata: the state, and the reason for it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SigningView {
     pub state: SigningState,
@@ -242,7 +243,7 @@ pub struct PeerRow {
     /// The address of the connection, then the listen addresses that the peer advertises.
     pub addresses: Vec<String>,
     pub outbound: bool,
-    /// Whether the connection was made by hole punching, because both peers are behind routers.
+    /// Whether a neighbour introduced the two peers, so that they connected through their routers by hole punching.
     pub introduced: bool,
     #[serde(deserialize_with = "if_known")]
     pub standing: Standing,

@@ -38,7 +38,7 @@ pub(super) fn check_limits(facts: &NodeFacts<'_>, found: &mut FindingList) {
     }
 }
 
-/// Checks that the service units which the subscriptions use to start their releases exist.
+/// Checks that each subscription's service unit exists.
 pub(super) fn check_units(facts: &NodeFacts<'_>, found: &mut FindingList) {
     let subscriptions = facts.configuration().map(|effective| effective.config.subscriptions).unwrap_or_default();
     for activation in subscriptions.into_iter().filter_map(|subscription| subscription.settings.activation) {
@@ -109,7 +109,7 @@ pub(super) fn modes(facts: &NodeFacts<'_>, found: &mut FindingList) {
     }
 }
 
-/// Checks for files that another user's command left, and that the node may be unable to use.
+/// Checks that one user owns all files in the data directory. The node may be unable to use files of another user.
 pub(super) fn check_owners(facts: &NodeFacts<'_>, found: &mut FindingList) {
     let Some((user, count)) = access::foreign_files(facts.data_dir) else {
         return found.ok("one user owns all files of the node");

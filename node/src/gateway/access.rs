@@ -54,8 +54,8 @@ impl HttpCaller {
         }
     }
 
-    /// Returns the path prefix for URLs that are sent to this caller: `/token/TOKEN` if the caller's token came in the
-    /// URL, else empty. Such a caller has no other way to send its token.
+    /// Returns the prefix for URLs in responses to this caller: `/token/TOKEN` if the request had its token in the URL,
+    /// otherwise an empty string. The prefix lets callers that cannot send the token in a header follow those URLs.
     pub(super) fn url_prefix(&self) -> String {
         self.path_token.as_ref().map(|token| format!("/token/{token}")).unwrap_or_default()
     }

@@ -26,12 +26,13 @@ use crate::common::cipher;
 use crate::common::lock::lock;
 use crate::platform::file::FileExt as _;
 
-/// `Cache-Control` for a name that contains a hash or a version: cached for a year and never revalidated.
+/// `Cache-Control` for a URL that contains a hash or a version: cached for a year and never revalidated.
 pub(super) const IMMUTABLE: &str = "public, max-age=31536000, immutable";
-/// [`IMMUTABLE`] for a response that needed a token.
+/// `Cache-Control` for an immutable response that needed a token: only the client may cache it, for a year.
 pub(super) const IMMUTABLE_PRIVATE: &str = "private, max-age=31536000, immutable";
 
-/// `Cache-Control` for a name whose content changes: revalidated each time, with 304 if it is unchanged.
+/// `Cache-Control` for a URL whose content can change: the client revalidates each time, and gets 304 if nothing
+/// changed.
 pub(super) const REVALIDATE: &str = "no-cache";
 
 /// Content security policy that gives the web pages in a release an origin of their own, so that their scripts cannot
@@ -82,8 +83,8 @@ fn intern(bytes: Vec<u8>) -> Bytes {
     Bytes::from_owner(file)
 }
 
-/// Serves `/targets/...` and `/sealed/...` by consistent-snapshot name, and `/releases/...` by the file name that the
-/// publisher gave.
+/// Serves an artifact. Below `/targets/` and `/sealed/` (encrypted), the file name includes the hash, as in TUF
+/// consistent snapshots. Below `/releases/`, it is the file name that the publisher chose.
 pub(super) async fn artifact(
     State(repository): State<SharedRepository>,
     client: Extension<ClientAddr>,

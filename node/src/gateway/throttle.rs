@@ -96,8 +96,8 @@ impl UploadThrottle {
         self.cap(client) == Some(0)
     }
 
-    /// Waits until the upload limit allows a chunk for a client. Returns the chunk's size, at most `max_bytes`. Fails
-    /// while uploads are paused.
+    /// Waits until the upload limit allows sending a chunk to `client`. Returns the chunk's size in bytes, at most
+    /// `max_bytes`. Fails while uploads are paused.
     pub(super) async fn acquire(&self, client: IpAddr, max_bytes: usize) -> io::Result<usize> {
         if self.cap(client).is_none() {
             return Ok(max_bytes);

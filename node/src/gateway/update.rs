@@ -75,13 +75,14 @@ pub(crate) enum UpdateResponse {
     OutOfDate(String),
 }
 
-/// A release, as apps see it.
+/// A release that the HTTP server offers to an app as an update.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct UpdateOffer {
     pub product: Product,
     pub version: String,
     pub platform: Platform,
-    /// The download URL, relative to this server. It ends in the plain file name, under which many programs save it.
+    /// The download URL, relative to this server. The URL ends in the artifact's plain file name, because many programs
+    /// name the saved file after it.
     pub url: String,
     /// SHA-256 of the artifact.
     pub sha256: Digest,
@@ -94,7 +95,7 @@ pub(crate) struct UpdateOffer {
     /// The format of the artifact.
     #[serde(skip)]
     pub format: ArtifactFormat,
-    /// The publisher's attributes for other update clients.
+    /// Attributes that the publisher set on the release for third-party update clients.
     #[serde(skip)]
     pub attributes: BTreeMap<String, String>,
 }

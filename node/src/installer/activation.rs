@@ -102,8 +102,9 @@ pub(crate) fn left_running(root: &Path) -> Vec<RunningProcess> {
     left_running::left_running(root, DIRECTORY_VARIABLE)
 }
 
-/// Whether this very process is the program that `activation` starts from the link `current` in `root`. If so, the fact
-/// that it runs proves that the activation started it.
+/// Whether the calling process was started by `activation` for the install directory `root`: it runs in the
+/// activation's service unit, or is a node that runs from the link `current`. If so, the activation has evidently
+/// started its program.
 pub(crate) fn started_this_process(root: &Path, activation: &Activation) -> bool {
     match &activation.starter {
         StartMethod::Unit(unit) => service::runs_in(unit),

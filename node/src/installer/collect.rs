@@ -19,8 +19,8 @@ use crate::platform::file::{FileStat, bytes_below};
 use crate::platform::in_use::in_use;
 use crate::platform::{link, mounts};
 
-/// Name prefix of the directories in `staging/` that hold releases being removed. No transaction's name has this
-/// prefix.
+/// Name prefix of the directories in `staging/` that hold releases being removed. The staging directory of an install
+/// never has this prefix.
 pub(super) const REMOVAL_PREFIX: &str = "leaving-";
 
 /// The reason for retaining a release tree.
@@ -49,9 +49,9 @@ pub(crate) struct ReleaseTree {
 }
 
 impl InstallDir {
-    /// Lists every release in `releases/`, newest first, with the reason for retaining it. Retains the releases named
-    /// in `keep` and the target of the link `current`, then the newest of the rest until there are `at_least`. Releases
-    /// in use are retained as well.
+    /// Decides which releases in `releases/` to retain, and lists all of them, newest first. Retains the current
+    /// release and those named in `keep`. If these are fewer than `at_least`, also retains the newest others up to that
+    /// number. Releases in use are always retained.
     pub(crate) fn plan_retention(&self, keep: &[String], at_least: u32) -> Result<Vec<ReleaseTree>, InstallError> {
         let current = self.current();
         let names = newest_first(&self.releases())?;
@@ -96,8 +96,8 @@ impl InstallDir {
         running.get(name).copied().map(RetainReason::Running).or_else(mounted)
     }
 
-    /// Removes the trees that [`InstallDir::plan_retention`] does not retain, and everything in staging. Continues
-    /// after a failure, and returns the first error. Nothing may be unpacking in this directory meanwhile.
+    /// Removes the releases that [`InstallDir::plan_retention`] does not retain, and empties `staging/`. Continues
+    /// after a failure, and returns the first error. Must not be called while a release is being unpacked.
     pub(crate) fn collect_garbage(&self, keep: &[String], at_least: u32) -> Result<(), InstallError> {
         self.require_safe_owner()?;
         let mut outcome = Ok(());

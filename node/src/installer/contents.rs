@@ -35,7 +35,7 @@ fn damage(differences: &TreeDiff) -> Option<TreeDamage> {
     (!text.is_empty()).then_some(TreeDamage { is_fatal: false, text })
 }
 
-/// Creates directories durably. An existing one costs no sync.
+/// Creates `path` and its missing parents, and syncs them to disk. Directories that already exist are not synced.
 pub(super) fn make_dirs(path: &Path) -> io::Result<()> {
     if path.is_dir() { Ok(()) } else { atomic::make_dirs(path) }
 }
@@ -81,8 +81,8 @@ impl InstallDir {
         }
     }
 
-    /// Accepts the changes made so far to the current release's files, so that they are never repaired. The release's
-    /// own activation made these changes.
+    /// Marks the changes made so far to the current release's files as intended, so that a repair never undoes them.
+    /// Used for changes that the release's own activation made.
     pub(crate) fn accept_changes(&self) {
         let accept = || {
             let name = self.current()?;
@@ -99,8 +99,8 @@ impl InstallDir {
         let _ = accept();
     }
 
-    /// Compares the files of the installed release `name` with the listing that was made when it was unpacked. With
-    /// `every_file`, also reads files that look untouched.
+    /// Compares the files of the installed release `name` with the listing made at unpacking. With `every_file`, also
+    /// hashes files whose size and times are unchanged.
     pub(crate) fn inspect(&self, name: &str, every_file: bool) -> TreeInspection {
         let started = Instant::now();
         let found = self.inspect_tree(name, every_file).unwrap_or_else(|error| {
@@ -157,8 +157,9 @@ impl InstallDir {
         }
     }
 
-    /// Whether `name` is the installed release: its directory exists, and the link `current` points at no other
-    /// release. Such a directory is repaired and never replaced, because programs write into it.
+    /// Whether the release `name` is installed: its directory exists, and the link `current` points at it or is
+    /// missing. An installed release is repaired in place rather than replaced, because programs write into its
+    /// directory.
     pub(super) fn is_installed(&self, name: &str) -> bool {
         self.has_release(name) && self.current().is_none_or(|current| current == name)
     }
@@ -171,7 +172,8 @@ impl InstallDir {
         Ok(damage(&found.map_err(InstallError::io("read", &path))?).is_none())
     }
 
-    /// Restores the missing and damaged entries of the tree `name` from `staging`, and touches nothing else.
+    /// Repairs the release `name`: replaces its missing and damaged entries with those of the fresh copy in `staging`.
+    /// Other entries are not touched.
     pub(super) fn repair(&self, staging: &Path, name: &str, mut listing: TreeListing) -> Result<(), InstallError> {
         let path = self.releases().join(name);
         let opened = |path: &Path| Dir::open(path).map_err(InstallError::io("open", path));

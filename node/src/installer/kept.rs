@@ -56,9 +56,9 @@ impl InstallDir {
         Ok(kept.join(dir::to_path(&new)))
     }
 
-    /// Lists the entries of `kept/`, the newest first, each with whether it is retained. Entries of the `limit` most
-    /// recently removed releases are retained, at most `limit` for each release: a failing release is retried and
-    /// leaves an entry each time.
+    /// Lists the entries of `kept/`, the newest first, each with a flag that is true if the entry is retained. Only
+    /// entries of the `limit` most recently removed releases are retained. The same `limit` caps the entries per
+    /// release, because each retry of a failing release leaves another entry.
     pub(crate) fn list_kept(&self, limit: usize) -> Result<Vec<(String, bool)>, InstallError> {
         let mut releases = BTreeMap::<String, usize>::new();
         let names = newest_first(&self.root.join("kept"))?.into_iter().map(|name| {

@@ -23,7 +23,7 @@ pub(crate) struct LaunchRecord {
     pub failed: u32,
     /// The last known good release: the most recent release that kept running after its start.
     pub good: Option<String>,
-    /// The known good release before `good`.
+    /// The previous known good release, which the release in `good` succeeded.
     pub before: Option<String>,
     /// The most recent failed start, with its reason.
     pub failure: Option<LaunchFailure>,
@@ -44,7 +44,7 @@ impl LaunchRecord {
         bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
     }
 
-    /// Writes the record. If that fails, the launcher continues with the one in memory.
+    /// Writes the record to `path`. A failure is only logged: the launcher continues with the record in memory.
     pub(crate) fn write(&self, path: &Path) {
         let written = serde_json::to_vec(self).map_err(io::Error::other);
         if let Err(error) = written.and_then(|bytes| atomic::write(path, &bytes, 0o600)) {
@@ -52,7 +52,7 @@ impl LaunchRecord {
         }
     }
 
-    /// Records the release that `current` points at now.
+    /// Records `current` as the release to be started. If the release has changed, resets the count of failed starts.
     pub(crate) fn observe_current(&mut self, current: &str) {
         if self.release == current {
             return;
@@ -81,7 +81,7 @@ impl LaunchRecord {
         }
     }
 
-    /// Takes the most recent start out of the count of failed starts.
+    /// Decrements the count of failed starts, so that the most recent start does not count as a failure.
     pub(crate) fn discount_start(&mut self) {
         self.failed = self.failed.saturating_sub(1);
     }

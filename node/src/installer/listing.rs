@@ -32,7 +32,7 @@ const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 /// them if they are missing.
 const PYTHON_CACHE: &[u8] = b"__pycache__";
 
-/// The files, links and directories of a release, by their path below its tree.
+/// The files, links and directories of a release, by their path relative to the release's directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct TreeListing(BTreeMap<String, ListingEntry>);
 
@@ -75,12 +75,12 @@ pub(super) struct StatAtHashing {
 pub(super) struct TreeDiff {
     /// Listed entries that are gone.
     pub(super) missing: Vec<Vec<u8>>,
-    /// Listed files whose content differs although nobody wrote to them.
+    /// Listed files that are corrupt: their content differs, although no program wrote to them.
     pub(super) damaged: Vec<Vec<u8>>,
     /// Listed entries that somebody changed.
     pub(super) changed: Vec<Vec<u8>>,
-    /// Listed entries that the release's activation changed. The activation will make the same change in the next
-    /// release.
+    /// Listed entries whose changes are accepted, because the release's activation made them and will make them again
+    /// in the next release.
     pub(super) accepted: Vec<Vec<u8>>,
     /// Entries that exist on the disk but are not in the listing.
     pub(super) foreign: Vec<Vec<u8>>,
@@ -263,8 +263,8 @@ impl TreeListing {
         Ok(Self(entries))
     }
 
-    /// Compares the directory `tree` with the listing, and skips the paths that link to `DIR/shared`. With
-    /// `every_file`, also reads files that look untouched.
+    /// Compares the directory `tree` with the listing. Skips the `shared` paths, whose content is stored outside the
+    /// release. With `every_file`, also hashes files whose size and times are unchanged.
     pub(super) fn compare(&mut self, tree: &Dir, shared: &Shared, every_file: bool) -> io::Result<TreeDiff> {
         let mut diff = TreeDiff::default();
         walk(tree, &mut Vec::new(), &mut |found| {
@@ -348,8 +348,8 @@ impl TreeListing {
         Ok((file, now))
     }
 
-    /// Accepts the missing and changed entries in `diff`, so that they are never restored. These changes were made
-    /// before the release counted as installed.
+    /// Marks the missing and changed entries in `diff` as intended changes, so that a repair never restores them. Used
+    /// for changes made before the install was complete.
     pub(super) fn accept(&mut self, diff: &TreeDiff) {
         for path in diff.missing.iter().chain(&diff.changed) {
             if let Some(entry) = self.0.get_mut(&key(path)) {
@@ -365,15 +365,16 @@ impl TreeListing {
             .is_some_and(|entry| matches!(&entry.what, ListedObject::Link { target } if *target == text))
     }
 
-    /// Whether the listing has a link below `path` with the expected target. `text` returns the expected target for a
-    /// link's path.
+    /// Whether the listing has a link below `path` that points at its expected target. The callback `text` maps a
+    /// link's path to that target.
     pub(super) fn has_link_below(&self, path: &[u8], text: impl Fn(&[u8]) -> Vec<u8>) -> bool {
         let below = format!("{}/", key(path));
         let names = self.0.keys().filter(|name| name.starts_with(&below));
         names.map(|name| path_of(name)).any(|path| self.has_link(&path, &text(&path)))
     }
 
-    /// Records links that were put into the tree, and their ancestors. Returns false if all were listed already.
+    /// Adds `links` (pairs of path and target) and their parent directories to the listing. Returns false if all links
+    /// were listed already.
     pub(super) fn insert_links<'a>(&mut self, links: impl Iterator<Item = (&'a [u8], Vec<u8>)>) -> bool {
         let mut is_changed = false;
         for (path, text) in links {
@@ -391,7 +392,7 @@ impl TreeListing {
         is_changed
     }
 
-    /// Counts one more restore for each missing entry.
+    /// Increments the restore counter of each entry that `diff` reports as missing.
     pub(super) fn count_restores(&mut self, diff: &TreeDiff) {
         for path in &diff.missing {
             if let Some(entry) = self.0.get_mut(&key(path)) {

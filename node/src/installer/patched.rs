@@ -40,8 +40,8 @@ impl InstallDir {
         self.root.join("listings").join(format!("{name}.record"))
     }
 
-    /// Saves the list of entries in the artifact of the release `name`. The list is needed to patch or repack that
-    /// release. A failure is only logged.
+    /// Saves the list of archive entries of the release `name`, which is needed to patch or repack that release. A
+    /// failure is only logged.
     pub(super) fn write_entry_list(&self, name: &str, record: &EntryList) {
         let written = serde_json::to_vec(record).map_err(io::Error::from);
         if let Err(error) = written.and_then(|bytes| atomic::write_unsynced(&self.record_path(name), &bytes, 0o644)) {

@@ -22,7 +22,7 @@ use crate::common::lock::lock;
 use crate::platform::dir::Dir;
 use crate::platform::file::FileStat;
 
-/// An install directory whose releases are served.
+/// An install directory whose release files the HTTP server serves.
 #[derive(Debug)]
 pub(crate) struct ServedDir {
     install_dir: InstallDir,
@@ -33,15 +33,15 @@ pub(crate) struct ServedDir {
 /// An open file of an installed release, verified to have the content that was published.
 #[derive(Debug)]
 pub(crate) struct ReleasedFile {
-    /// Opened for reading.
+    /// The file, opened for reading.
     pub file: File,
     pub length: u64,
     /// The SHA-256 of the file.
     pub sha256: Digest,
     /// The modification time. If it changes, the content may have changed.
     pub modified: SystemTime,
-    /// The date for `Last-Modified`. Some clients know a file only by its date, and ignore one that is not newer than
-    /// theirs.
+    /// The date for the `Last-Modified` header. Some clients detect changes only by this date, and ignore a file that
+    /// is not newer than their copy.
     pub last_modified: UtcTime,
 }
 

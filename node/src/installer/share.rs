@@ -61,14 +61,15 @@ fn is_later(own: Option<FileStat>, shared: Option<FileStat>, is_running: bool) -
 }
 
 impl InstallDir {
-    /// Sets the paths whose content is stored once in `DIR/shared`, and linked from every release.
+    /// Sets the shared paths. Their content is stored once, in the install directory's `shared/`, and every release
+    /// links to it.
     #[must_use]
     pub(crate) fn with_shared(self, shared: Shared) -> Self {
         Self { shared, ..self }
     }
 
-    /// Replaces each shared path in `releases/<name>` with a link into `DIR/shared`. The replaced content moves to
-    /// `DIR/shared` or to `DIR/kept`. Does nothing if the release does not exist.
+    /// Replaces each shared path in `releases/<name>` with a link into the install directory's `shared/`. The replaced
+    /// content moves to `shared/` or to `kept/`. Does nothing if the release does not exist.
     pub(super) fn share(&self, name: &str) -> Result<(), InstallError> {
         if self.shared.is_empty() || !self.has_release(name) {
             return Ok(());
@@ -98,8 +99,8 @@ impl InstallDir {
         shared
     }
 
-    /// Replaces each shared path with a link into `DIR/shared`, in a release that was just unpacked to `tree`. If
-    /// `DIR/shared` already has content for a path, the release's own content is removed.
+    /// Replaces each shared path in the newly unpacked release `tree` with a link into the install directory's
+    /// `shared/`. If `shared/` already has content for a path, the release's own content is removed.
     pub(super) fn share_new(&self, tree: &Path, name: &str) -> Result<(), InstallError> {
         if self.shared.is_empty() { Ok(()) } else { self.link_shared(tree, name, &|_| true, true) }
     }

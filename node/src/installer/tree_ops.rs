@@ -20,8 +20,8 @@ pub(super) fn create_parents(root: &Dir, path: &[u8]) -> io::Result<()> {
     ancestors(path).try_for_each(|directory| root.create_dir(directory, 0o755).map(drop))
 }
 
-/// Opens the read-only directories among `path` and its ancestors, that is, those without write permission for their
-/// owner. Keeps no other directory open, because Windows does not free the name of a removed directory while it is
+/// Returns open handles to those of `path` and its ancestors that are directories without write permission for the
+/// owner. Other directories are not kept open, because Windows cannot reuse the name of a removed directory while it is
 /// open.
 pub(super) fn read_only_dirs(root: &Dir, path: &[u8]) -> Vec<Dir> {
     let directories = ancestors(path).chain([path]).filter_map(|path| root.dir(path).ok());
@@ -93,8 +93,8 @@ pub(super) fn remove(tree: &Dir, path: &[u8]) -> io::Result<()> {
     }
 }
 
-/// Removes everything in `directory` except the `written` paths and entries that another user protects. `path` is the
-/// directory's path in its tree. Returns whether the directory is empty.
+/// Empties `directory` recursively, except for the paths in `written` and entries that cannot be removed. `path` is the
+/// path of `directory` within the release. Returns whether the directory is now empty.
 pub(super) fn clear(directory: &Dir, path: &mut Vec<u8>, written: &BTreeSet<Vec<u8>>) -> io::Result<bool> {
     let mode = FileStat::of(directory.file())?.mode;
     if mode & OWNER_WRITE == 0 {

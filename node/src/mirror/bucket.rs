@@ -68,7 +68,7 @@ impl From<BucketError> for io::Error {
     }
 }
 
-/// A file in a bucket, and the `ETag` that it keeps until it is replaced.
+/// A file read from a bucket, with its `ETag`. The `ETag` changes when the file is replaced.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct BucketObject {
     pub(crate) etag: String,
@@ -173,7 +173,7 @@ impl Bucket {
         Ok(Self { address, s3, data_dir, client: LazyClient::default(), last_error: watch::Sender::new(None) })
     }
 
-    /// Watches the error of the last request; `None` if it succeeded.
+    /// Returns a watch on the error of the most recent request. The value is `None` if that request succeeded.
     pub(crate) fn last_error(&self) -> watch::Receiver<Option<String>> {
         self.last_error.subscribe()
     }
@@ -316,8 +316,8 @@ impl Bucket {
         }
     }
 
-    /// Tests conditional writes on the file `path`, and fails if the store ignores the conditions. In such a store, two
-    /// seeds could sign conflicting metadata.
+    /// Tests conditional writes on the file `path`. Fails if the store ignores their preconditions, because two seeds
+    /// could then both sign, and produce conflicting metadata.
     pub(crate) async fn check_conditional_writes(&self, path: &str) -> Result<(), BucketError> {
         let bytes = Bytes::from_static(b"Updraft tests here whether the store respects conditions.\n");
         self.send_retrying(&self.put_request(path, &bytes)?).await?;

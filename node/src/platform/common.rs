@@ -7,8 +7,8 @@ use std::path::Path;
 
 pub(super) const NS_PER_SECOND: i128 = 1_000_000_000;
 
-/// Size of one write to a large file, in bytes. Linux caches each write in contiguous memory. Large contiguous areas
-/// are rare, and a virtual machine has to get them from its host. Small writes cost more system calls. In a virtual
+/// Size of each write to a large file, in bytes. Larger writes are slower: Linux caches each write in contiguous
+/// memory, which is scarce, especially in a virtual machine. Smaller writes need more system calls. In a virtual
 /// machine, writing 1 GiB took 0.5 s in chunks of 16 KiB, 0.35 s in chunks of 64 KiB, and 1.1 s in chunks of 1 MiB.
 pub(crate) const WRITE_CHUNK_BYTES: usize = 64 * 1024;
 

@@ -45,9 +45,9 @@ pub(super) struct BuiltArtifact {
     pub(super) packed: ArtifactInfo,
     pub(super) format: ArtifactFormat,
     pub(super) name: FileName,
-    /// Warnings for the publisher, in sentences.
+    /// Warning messages for the publisher.
     pub(super) warnings: Vec<String>,
-    /// Hashes that other update clients need.
+    /// Extra hashes of the artifact, for update clients other than Updraft.
     pub(super) hashes: BTreeMap<String, String>,
     /// The reason why the release's programs will not run on its machines, if such a problem was found.
     run_problem: Option<String>,
@@ -110,9 +110,9 @@ impl BuiltArtifact {
         Self { temp, packed, format, name, warnings, hashes: BTreeMap::new(), run_problem }
     }
 
-    /// Refuses a release whose files its machines cannot store, or that lacks working programs although the previous
-    /// release had some. If there is no previous release, or that had no programs either, only adds a warning: another
-    /// program may start the content.
+    /// Checks that the release can work on its target platform. Fails if that platform cannot store its files, or if it
+    /// has no working programs although the previous release had some. Otherwise a lack of programs is only a warning,
+    /// because another program may run the content.
     pub(super) fn validate(
         mut self,
         request: &PublishRequest,

@@ -402,8 +402,8 @@ impl KeyStore {
         Ok(found)
     }
 
-    /// Fails if an unattended seed could not sign its online roles because a key has a passphrase. A key that is
-    /// missing altogether is reported when it is needed.
+    /// Checks that no online role needs a key with a passphrase, which an unattended seed could not enter. Missing keys
+    /// pass this check; they are reported at signing.
     pub(crate) fn check_online(&self, trusted: &TrustedMetadata) -> Result<(), KeysError> {
         for role in trusted.signed_roles().into_iter().filter(is_online) {
             let Some(signers) = trusted.signers(&role) else { continue };

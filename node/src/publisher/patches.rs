@@ -45,7 +45,7 @@ impl From<ArchiveError> for PatchFailure {
 }
 
 impl PreparedRelease {
-    /// Whether the release is large enough for a patch to save the minimum number of bytes.
+    /// Whether the release is large enough to be worth a patch, which must save at least `MIN_SAVED_BYTES`.
     pub(crate) fn may_have_patches(&self) -> bool {
         self.release.length >= MIN_SAVED_BYTES
     }

@@ -61,8 +61,8 @@ impl PublisherKeys {
         }
     }
 
-    /// Returns the public key to which a new product is delegated. With a single key file, this is that key. With a
-    /// directory, this is the product's key, which is generated if missing.
+    /// Returns the public key that will sign a new product's releases. A single key file yields its own key. A key
+    /// directory yields the product's key, which is generated if missing.
     pub(crate) fn new_product_key(&self, product: &Product) -> Result<PublicKey, KeysError> {
         let keys = match self {
             Self::Directory(keys) => keys,

@@ -42,7 +42,7 @@ pub(super) struct EventLoop {
     pub(super) storage: NodeStorage,
     /// The leader lease; `None` unless this node is a seed that shares a bucket.
     pub(super) lease: Option<Arc<LeaderLease>>,
-    /// Serialises changes of the signed metadata.
+    /// The lock that lets only one change of the signed metadata run at a time.
     pub(super) signing: Arc<Mutex<()>>,
     /// Locked while a release is being pushed to the seed, because the engine pushes one release at a time.
     pub(super) pushing: Arc<Mutex<()>>,

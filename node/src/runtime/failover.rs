@@ -168,12 +168,12 @@ pub(super) struct LeaderLease {
 }
 
 impl LeaderLease {
-    /// A token that is cancelled when another seed has taken over.
+    /// Returns a token that is cancelled when this seed loses the lease to another seed.
     pub(super) fn lost(&self) -> CancellationToken {
         self.lost.clone()
     }
 
-    /// The message for the operator, if this start follows a failover.
+    /// Returns a failover notice for the operator; `None` unless this seed has started after a failover.
     pub(super) fn failover_notice(&self) -> Option<String> {
         let LeaderInfo { name, at, .. } = self.predecessor.as_ref()?;
         Some(format!("this seed has taken over from {name}, which wrote its last backup at {at}"))
@@ -338,8 +338,8 @@ impl LeaderLease {
         }
     }
 
-    /// Sends `input` to the event loop once a backup has been written, so that any later leader has the state that
-    /// `input` confirms.
+    /// Writes a backup, and then sends `input` to the event loop. `input` confirms a change of state, so that change
+    /// must first be safe against a failover.
     pub(super) async fn send_after_backup(self: Arc<Self>, input: Input, to: mpsc::Sender<Input>) {
         while self.renew().await.is_err() {
             if self.lost.is_cancelled() || self.stop.is_cancelled() {
@@ -351,8 +351,9 @@ impl LeaderLease {
         let _ = to.send(input).await;
     }
 
-    /// Whether signs of a second seed are harmless, so that no alarm is needed. They are harmless if another seed has
-    /// taken over, or if the head version `head` is no newer than this seed's own backup.
+    /// Whether an apparent second seed has a harmless explanation, so that no alarm is needed. True if another seed has
+    /// taken over as leader, or if `head`, the observed head version, is no newer than the one in this seed's last
+    /// backup.
     pub(super) async fn explains_second_seed(&self, head: Option<u64>) -> bool {
         match self.renew().await {
             Ok(()) => {
@@ -365,7 +366,7 @@ impl LeaderLease {
         }
     }
 
-    /// Writes the last backup of a stopping node.
+    /// Writes a final backup while the node shuts down.
     pub(super) async fn shut_down(&self) {
         if !self.lost.is_cancelled() && !matches!(timeout(SHUTDOWN_TIMEOUT, self.renew()).await, Ok(Ok(()))) {
             tracing::warn!("the last backup could not be written to the bucket; it follows when this seed runs again");

@@ -161,12 +161,12 @@ impl ArtifactHandle {
         lock(&self.state).pieces.have.is_full()
     }
 
-    /// The verified pieces.
+    /// Returns the bitmap of the verified pieces.
     pub(crate) fn have(&self) -> Bitmap {
         lock(&self.state).pieces.have.clone()
     }
 
-    /// The index of the piece at `offset`, if that piece is verified.
+    /// The index of the piece that contains the byte at `offset`. `None` unless that piece is verified.
     pub(crate) fn verified_piece_at(&self, offset: u64) -> Option<u32> {
         let piece = self.manifest.piece_at(offset)?.get();
         lock(&self.state).pieces.have.get(piece).then_some(piece)
@@ -206,11 +206,12 @@ impl ArtifactHandle {
     /// Stores one block that the peer `from` sent. The block must lie inside one piece and consist of whole leaves (16
     /// KiB hash units); only the artifact's last leaf may be shorter.
     ///
-    /// The digests of its leaves are kept until the piece is whole: a few KiB for each piece in progress,
-    /// at most [`MAX_OPEN_PIECES`](super::pieces::MAX_OPEN_PIECES) pieces. Waits while another thread writes some of the same leaves.
+    /// Memory holds the leaf digests until the piece is whole: a few KiB for each of at most
+    /// [`MAX_OPEN_PIECES`](super::pieces::MAX_OPEN_PIECES) unfinished pieces. The call waits while another thread
+    /// writes some of the same leaves.
     ///
-    /// Makes no checkpoint, because that waits for the disk ([`ArtifactHandle::checkpoint_if_due`]). Also returns the
-    /// peers that this block proves to have sent corrupt data.
+    /// Returns the block's outcome, and the peers now proven to have sent corrupt data. Checkpoints wait for the disk,
+    /// so they are left to [`ArtifactHandle::checkpoint_if_due`].
     pub(crate) fn write_block_from(
         &self,
         from: &PeerId,
@@ -249,8 +250,8 @@ impl ArtifactHandle {
         self.save(&mut lock(&self.saved), &[])
     }
 
-    /// Waits for disk operations in progress, then runs `remove` while new ones are locked out. If `remove` succeeds,
-    /// the artifact counts as removed.
+    /// Removes the artifact by calling `remove`, after the disk operations in progress have ended. New operations are
+    /// locked out meanwhile. The artifact is marked as removed only if `remove` succeeds.
     pub(super) fn remove_with(&self, remove: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let mut removed = self.removed.write().unwrap_or_else(PoisonError::into_inner);
         self.shared.readers.close(self.id);

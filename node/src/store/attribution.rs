@@ -18,7 +18,8 @@ const MAX_CORRUPT_PIECES: usize = 64;
 /// The digest of a leaf (16 KiB hash unit) that was written to disk, and the peer that sent it, if known.
 pub(super) type ReceivedLeaf = (Digest, Option<PeerId>);
 
-/// The corrupt pieces of one artifact with their leaves, oldest first. One piece may occur several times.
+/// The failed downloads of one artifact's pieces, oldest first, kept to find out which peer sent corrupt data. Each
+/// entry has the piece's index and the leaves received. One piece may occur several times.
 #[derive(Debug, Default)]
 pub(super) struct CorruptPieces(VecDeque<(PieceIndex, Vec<ReceivedLeaf>)>);
 
@@ -36,7 +37,8 @@ impl CorruptPieces {
         Vec::new()
     }
 
-    /// Returns the peers whose earlier leaves of `piece` differ from the `verified` ones.
+    /// Returns the peers that sent corrupt data in earlier downloads of `piece`. They are found by comparing the leaves
+    /// that they sent with the correct leaves, `verified`.
     pub(super) fn on_verified(&mut self, piece: PieceIndex, verified: &[ReceivedLeaf]) -> Vec<PeerId> {
         let mut culprits = BTreeSet::new();
         self.0.retain(|(of, leaves)| {

@@ -80,7 +80,8 @@ impl StoreError {
         move |source| Self::Io { action, path: path.to_owned(), source }
     }
 
-    /// Bytes of disk space that are missing, or 1 if the amount is unknown. `None` if the disk is not full.
+    /// For a disk-full error, the additional free space needed, in bytes, or 1 if the amount is unknown. `None` for
+    /// other errors.
     pub(crate) fn missing_bytes(&self) -> Option<u64> {
         match self {
             Self::DiskFull { needed, available, .. } => Some(needed.saturating_sub(*available).max(1)),

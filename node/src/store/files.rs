@@ -22,8 +22,8 @@ pub(super) fn write_all_at(file: &File, bytes: &[u8], mut offset: u64) -> io::Re
     Ok(())
 }
 
-/// Creates a private file at `path`, and reserves `length` bytes for it, so that a full disk is noticed before the
-/// download and not at its last piece.
+/// Creates an artifact's data file at `path`, with private permissions. Reserves `length` bytes, so that a full disk is
+/// noticed before the download starts.
 pub(super) fn create_data(path: &Path, length: u64) -> Result<(), StoreError> {
     let directory = path.parent().unwrap_or(path);
     let available = file::free_space(directory).map_or(u64::MAX, |space| space.bytes);

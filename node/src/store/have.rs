@@ -13,10 +13,11 @@ const MAGIC: &[u8; 8] = b"updhave1";
 const HEADER_BYTES: usize = MAGIC.len() + 32 + 4;
 const DIGEST_BYTES: usize = 32;
 
-/// Size of the longest `have` file. Bounds the read of an invalid file.
+/// Maximum size, in bytes, of the file `have`, which stores an artifact's piece bitmap. No more is read from an invalid
+/// file.
 pub(super) const MAX_HAVE_BYTES: u64 = (HEADER_BYTES + DIGEST_BYTES) as u64 + (MAX_PIECES / 8) as u64;
 
-/// A decoded `have` file.
+/// The decoded file `have`, which records the verified pieces of an artifact.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct HaveFile {
     /// Digest of the manifest to which the piece bitmap belongs.

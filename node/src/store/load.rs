@@ -41,8 +41,8 @@ pub(super) fn remove_leftovers(data_dir: &Path) {
     }
 }
 
-/// Loads every artifact in `directory`, and removes unfinished ones. Entries with other names, such as `lost+found`,
-/// are left alone.
+/// Loads every artifact in `directory`, and removes unfinished ones. Directory entries that are not named like
+/// artifacts, such as `lost+found`, are left alone.
 pub(super) fn artifacts(directory: &Path, shared: &Arc<StoreResources>) -> Result<LoadedArtifacts, StoreError> {
     let failed = StoreError::io("list", directory);
     let mut loaded = LoadedArtifacts::default();

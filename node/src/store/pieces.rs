@@ -108,7 +108,7 @@ impl PieceTracker {
         if runs.is_empty() { ClaimResult::Duplicate } else { ClaimResult::Granted(runs) }
     }
 
-    /// Gives up claimed leaves that were not written.
+    /// Releases the claim on the leaves in `runs`, which were not written, so that another writer can claim them.
     pub(super) fn release(&mut self, piece: PieceIndex, runs: &[Range<usize>]) {
         if let Some(slots) = self.open.get_mut(&piece) {
             for run in runs {
@@ -150,8 +150,8 @@ impl PieceTracker {
         (PieceOutcome::Verified, self.corrupt.on_verified(piece, &leaves))
     }
 
-    /// Forgets all pieces and leaves except the pieces in `saved`, after the disk has lost the writes since the last
-    /// checkpoint.
+    /// Resets the tracker to `saved`, the pieces of the last checkpoint. Called when the disk has lost the later
+    /// writes.
     pub(super) fn revert_to(&mut self, saved: &Bitmap) {
         self.open.retain(|_, slots| {
             for slot in slots.iter_mut().filter(|slot| **slot != LeafState::Writing) {

@@ -8,8 +8,8 @@
 
 use rusqlite::{Connection, Transaction, TransactionBehavior};
 
-/// The lowest database `user_version` that this version of Updraft refuses to open. A later version with a migration
-/// that is not purely additive must set this number or a higher one, so that older versions do not damage the file.
+/// The lowest schema version (SQLite's `user_version`) that this build refuses to open. A future migration that is not
+/// purely additive must set at least this number, so that older builds do not damage the database.
 pub(super) const INCOMPATIBLE_VERSION: i64 = 1_000;
 
 /// The schema migrations, as SQL. Migration `n` takes a database from `user_version` `n` to `n + 1`.

@@ -19,11 +19,11 @@ use crate::common::atomic;
 const SIGNED: &str = "signed";
 
 /// The files of one signed metadata set: metadata files keyed by name, and small targets keyed by digest. The timestamp
-/// sorts last, so a reader without a lock finds one complete set, either the old or the new.
+/// sorts last and so is written last. A concurrent reader therefore always finds a complete set, old or new.
 pub(crate) type SignedSet = BTreeMap<String, String>;
 
-/// Whether a metadata directory was copied since the last signing, as by restoring a backup. A copy lacks any metadata
-/// that was signed after it was made. Also `true` if the file `signed` is damaged.
+/// Whether a metadata directory is a copy of the one in which the seed last signed, such as a restored backup. A copy
+/// may lack the newest signed metadata. Also `true` if the directory's file `signed` is damaged.
 pub(crate) fn is_copy(directory: &Path) -> bool {
     atomic::is_copy(&directory.join(SIGNED)).unwrap_or_else(|error| error.kind() != io::ErrorKind::NotFound)
 }
@@ -34,8 +34,8 @@ impl MetadataDir {
         self.write_signed(set, atomic::write_original)
     }
 
-    /// Records that the current metadata set was signed by another seed. A directory that is a copy stays marked as a
-    /// copy, because newer metadata may exist.
+    /// Records that another seed signed the current metadata set. If this directory is marked as a possibly outdated
+    /// copy, such as a restored backup, that mark stays.
     pub(crate) fn mark_signed_elsewhere(&self) -> Result<(), StoreError> {
         let write = if is_copy(self.path()) { atomic::write } else { atomic::write_original };
         self.write_signed(&SignedSet::new(), write)
@@ -49,12 +49,12 @@ impl MetadataDir {
         write(&path, &bytes, 0o600).map_err(failed)
     }
 
-    /// Marks this directory as a copy, which means that newer metadata than the stored set may have been signed.
+    /// Marks this metadata directory as a copy, like a restored backup: it may lack the newest signed metadata.
     pub(crate) fn mark_copy(&self) -> Result<(), StoreError> {
         self.write_signed(&self.read_signed(), atomic::write)
     }
 
-    /// Marks this directory as the original, even if it was copied.
+    /// Marks this metadata directory as the original, so that it is no longer treated as a possibly outdated copy.
     pub(crate) fn mark_original(&self) -> Result<(), StoreError> {
         self.record_signed(&self.read_signed())
     }
@@ -80,8 +80,9 @@ impl Store {
         self.copy_signed(metadata, &metadata.read_signed())
     }
 
-    /// Removes the metadata directories that have no first root, because their creator was killed before it published
-    /// anything. Stops at the first repository that has a root and returns its id; `None` if there is none.
+    /// Removes the metadata directories without `1.root.json`, which are left when the creation of a repository is
+    /// interrupted. Stops at the first repository that has this file and returns its id; `None` if there is no such
+    /// repository.
     pub(crate) fn clear_unpublished(&self) -> Result<Option<Digest>, StoreError> {
         let metadata = self.inner.root.join("metadata");
         let failed = StoreError::io("clear", &metadata);

@@ -140,7 +140,7 @@ impl StateDb {
         }
     }
 
-    /// Locks the connection and blocks all other users, as a slow disk does.
+    /// Locks the database connection, so that a test can simulate a slow disk: all other database calls block.
     #[cfg(test)]
     pub(crate) fn lock_connection(&self) -> std::sync::MutexGuard<'_, Connection> {
         lock(&self.connection)

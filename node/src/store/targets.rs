@@ -39,8 +39,8 @@ impl TargetStore {
         (Digest::of(&bytes) == *sha256).then_some(bytes)
     }
 
-    /// Removes the files that are not in `named`, but keeps the newest `spare` of those files. Returns the number of
-    /// files removed.
+    /// Removes the targets whose digests are not in `named`, except for the newest `spare` such targets. Returns the
+    /// number of files removed.
     pub(crate) fn prune(&self, named: &BTreeSet<Digest>, spare: usize) -> Result<usize, StoreError> {
         let is_old = |name: &String| name.parse().is_ok_and(|digest: Digest| !named.contains(&digest));
         let modified = |name: &String| fs::metadata(self.0.path().join(name)).and_then(|found| found.modified()).ok();

@@ -28,7 +28,8 @@ use super::addresses::split_peer;
 use super::{KeyLookup, translate};
 use crate::common::lock::lock;
 
-/// A failure to connect. If a node was reached and either side refused admission, the error's source is that refusal.
+/// A failure to connect to a peer. If the admission handshake ended in a refusal by either side, `Error::source`
+/// returns that refusal.
 #[derive(Debug, thiserror::Error)]
 #[error("{reason}")]
 pub(super) struct ConnectError {

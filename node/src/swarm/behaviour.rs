@@ -13,7 +13,8 @@ const EXTRA_OUTBOUND: u32 = 16;
 /// peers. At half a second each, about two hundred nodes can join a fleet in one second.
 const MAX_TRANSIENT: u32 = 128;
 
-/// The maximum number of connections of a node with `max_peers`: inbound, outbound and half-open.
+/// Returns the limit on a node's connections (inbound, outbound and half-open together), given its limit on neighbours,
+/// `max_peers`.
 pub(super) fn max_connections(max_peers: usize) -> u32 {
     u32::try_from(max_peers)
         .unwrap_or(u32::MAX)

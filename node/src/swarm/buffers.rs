@@ -111,8 +111,8 @@ pub(super) struct BufferQuota {
 }
 
 impl BufferQuota {
-    /// Creates a quota that grants at most `max_bytes` of buffers at a time. One buffer is always granted while the
-    /// memory reserved for `direction` has capacity.
+    /// Creates a quota that grants at most `max_bytes` of buffers at a time. One buffer at a time may come from the
+    /// pool's reserve for `direction`; the others come from the pool's shared memory.
     pub(super) fn new(pool: &Arc<BufferPool>, direction: BlockDirection, max_bytes: usize) -> Self {
         let limit = Arc::new(Semaphore::new(max_bytes / UNIT_BYTES));
         Self { pool: Arc::clone(pool), direction, first: Arc::new(Semaphore::new(1)), limit }
@@ -159,7 +159,7 @@ impl BlockBuffer {
         start..start + length
     }
 
-    /// The first `length` bytes, at most [`BlockBuffer::capacity`], to be filled.
+    /// Returns the buffer's first `length` bytes for writing. `length` must not exceed [`BlockBuffer::capacity`].
     pub(super) fn bytes_mut(&mut self, length: usize) -> &mut [u8] {
         let range = self.range(length);
         &mut self.bytes[range]

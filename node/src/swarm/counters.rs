@@ -69,12 +69,12 @@ impl SwarmCounters {
         self.tcp_out.load(Ordering::Relaxed)
     }
 
-    /// Bytes read from TCP sockets that belong to no block.
+    /// Protocol overhead received: the bytes read from TCP sockets, minus the block data.
     pub(crate) fn overhead_in_bytes(&self) -> u64 {
         self.overhead_in.report(&self.tcp_in)
     }
 
-    /// Bytes written to TCP sockets that belong to no block.
+    /// Protocol overhead sent: the bytes written to TCP sockets, minus the block data.
     pub(crate) fn overhead_out_bytes(&self) -> u64 {
         self.overhead_out.report(&self.tcp_out)
     }

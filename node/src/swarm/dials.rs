@@ -66,7 +66,8 @@ pub(super) struct DialTable {
     hole_punches: HashMap<ConnectionId, DialOpts>,
 }
 
-/// Builds a dial from the listening port, so that the peer sees the address to which this node's router maps that port.
+/// Builds a dial to `peer` from this node's listening port. The peer then sees the public address of that port, even
+/// through NAT.
 pub(super) fn to_peer(peer: PeerId, addresses: Vec<Multiaddr>) -> WithPeerIdWithAddresses {
     DialOpts::peer_id(peer).condition(PeerCondition::Always).addresses(addresses)
 }
@@ -105,11 +106,11 @@ impl DialTable {
         Self { bootstrap, ..Self::default() }
     }
 
-    /// Builds a hole-punching dial, made while the peer dials this node. Both nodes use their listening ports. The node
-    /// for which `leads` is false takes the listener's role.
+    /// Builds a hole-punching dial: this node and `peer` dial each other at the same time, from their listening ports.
+    /// If `leads` is false, this node takes the listener's role on the connection.
     ///
-    /// If no firewall drops the peer's dial, it may arrive first. Then the kernel does not connect the same two ports
-    /// again, and the leading side needs another port.
+    /// If `leads` is true, also prepares a fallback dial from a new port. The fallback is needed if the peer's dial
+    /// arrives first, because the kernel does not connect the same two ports twice.
     pub(super) fn hole_punch(&mut self, peer: PeerId, addresses: &[String], leads: bool) -> DialOpts {
         let addresses: Vec<_> =
             addresses.iter().filter_map(|text| parse(text).ok()).map(|(address, ..)| address).collect();
@@ -174,7 +175,8 @@ impl DialTable {
         DialStep { dials, input: None }
     }
 
-    /// Returns the fallback dials that are due, for peers that have not connected at the earlier addresses.
+    /// Returns the fallback dials that are due. A fallback dial tries further addresses of a peer whose first addresses
+    /// have not connected yet.
     pub(super) fn due(&mut self, now: Instant) -> Vec<DialOpts> {
         let mut dials = Vec::new();
         for attempt in &mut self.attempts {
@@ -222,7 +224,8 @@ impl DialTable {
         }
     }
 
-    /// Handles an unexpected peer at one address of a dial: the other addresses are dialled again.
+    /// Handles a dial that reached a different peer than expected at the address `at`. Dials the expected peer's other
+    /// addresses again.
     pub(super) fn on_wrong_peer(&mut self, connection: ConnectionId, at: &Multiaddr, error: String) -> DialStep {
         let attempt = self.attempts.iter_mut().find(|attempt| attempt.pending.contains_key(&connection));
         if let Some(attempt) = attempt {

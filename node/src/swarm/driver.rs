@@ -99,7 +99,8 @@ impl SwarmDriver {
     }
 
     /// Runs the network task until it is stopped, or the runtime has dropped its ends of the effect and input channels.
-    /// Listens on the `absent` addresses as soon as this machine has them.
+    /// `absent` lists the listen addresses that this machine does not have yet; the task listens on each once it
+    /// appears.
     pub(super) async fn run(mut self, mut absent: Vec<Multiaddr>) {
         let inputs = self.context.inputs.clone();
         let mut retry = tokio::time::interval(RETRY_INTERVAL);

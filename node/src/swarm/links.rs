@@ -19,8 +19,8 @@ use tokio::time::Instant;
 
 use super::streams::OPEN_TIMEOUT;
 
-/// Time to wait for the dialler to close a duplicate connection. After that, the dialler is assumed to have lost the
-/// earlier connection, and the session moves to the new one.
+/// Time to wait for a peer to close a duplicate connection that it dialled. If the duplicate stays open, the peer is
+/// assumed to have lost the first connection, and the session moves to the duplicate.
 pub(super) const DUPLICATE_GRACE: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,7 +51,8 @@ struct PeerLink {
     deadline: Instant,
 }
 
-/// Whether this node dialled the connection, and did so from the kind of port that `port` names.
+/// Whether this node dialled the connection with the given port use: from its listening port (`Reuse`) or from a new
+/// port (`New`).
 pub(super) fn is_dialled_from(endpoint: &ConnectedPoint, port: PortUse) -> bool {
     matches!(endpoint, ConnectedPoint::Dialer { port_use, .. } if *port_use == port)
 }
@@ -87,7 +88,8 @@ impl PeerLinks {
         self.links.retain(|link| link.connection != connection);
     }
 
-    /// Moves the session to a connection on which both streams are open. Returns `None` if that connection is closing.
+    /// Moves the peer's session to `connection`, whose control and data streams are now open. Returns the connection's
+    /// endpoint, or `None` if the connection is closing.
     pub(super) fn on_opened(&mut self, connection: ConnectionId, now: Instant) -> Option<ConnectedPoint> {
         let at = self.links.iter().position(|link| link.connection == connection)?;
         if matches!(self.links[at].phase, LinkPhase::Closing | LinkPhase::Failed(_)) {
@@ -107,7 +109,7 @@ impl PeerLinks {
         Some(link.endpoint.clone())
     }
 
-    /// Marks all connections but `keep` to be closed.
+    /// Marks all of the peer's connections except `keep` as failed, so that they get closed.
     pub(super) fn fail_others(&mut self, keep: Option<ConnectionId>, reason: &str) {
         let others = self.links.iter_mut().filter(|link| Some(link.connection) != keep);
         for link in others.filter(|link| link.phase != LinkPhase::Closing) {

@@ -21,8 +21,8 @@ use crate::engine::io::SwarmInput;
 
 /// Timeout for a metadata request, up to the last byte of its response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-/// Maximum number of open requests with one peer, in each direction. There is no global limit, which hostile peers
-/// could exhaust; the connection limit bounds the total.
+/// Maximum number of open metadata requests with one peer, in each direction. There is no limit across peers, because
+/// hostile peers could exhaust it. The connection limit bounds the total.
 pub(super) const MAX_OPEN_PER_PEER: usize = 64;
 /// Maximum total size of the distinct responses being sent, in bytes. One response may use at most half of the
 /// remainder, so that a small response always fits. A request whose response does not fit is refused: retrying later is
@@ -58,7 +58,7 @@ pub(super) struct MetaRequestTable {
 }
 
 impl MetaRequestTable {
-    /// Sends a request to a connected peer. The response or the failure becomes an input.
+    /// Sends a metadata request to a connected peer. The response or the failure later reaches the engine as an input.
     pub(super) fn send_request(
         &mut self,
         requests: &mut MetaBehaviour,

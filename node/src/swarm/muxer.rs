@@ -96,8 +96,8 @@ impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> OutboundConnectionUpgra
     }
 }
 
-/// libp2p's handle to a yamux connection, which a separate task drives. libp2p polls all its protocols whenever it
-/// polls a connection, which costs too much for every packet.
+/// libp2p's handle to a yamux connection. A separate task drives the connection, because otherwise libp2p would poll
+/// all its protocols for every packet, which is too slow.
 #[derive(Debug)]
 pub(super) struct YamuxMuxer {
     /// The task that drives the connection. The task ends with the connection, or when this handle is dropped. Declared

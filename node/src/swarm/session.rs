@@ -228,13 +228,13 @@ impl SessionHandle {
     }
 }
 
-/// The connection, membership and predecessor with which a session starts.
+/// The initial state of a session: its connection, the peer's membership, and the peer's previous session to wait for.
 #[derive(Debug)]
 pub(super) struct SessionOrigin {
     pub(super) endpoint: ConnectedPoint,
     pub(super) member: Member,
-    /// A token that is cancelled once the peer's previous session has reported its end; `None` if no such report is
-    /// outstanding.
+    /// A token that is cancelled once the engine has been notified of the end of the peer's previous session. `None` if
+    /// there is no such session to wait for.
     pub(super) previous: Option<CancellationToken>,
 }
 

@@ -148,8 +148,8 @@ impl SessionTable {
     }
 }
 
-/// Sends the engine's effects to the network layer. The channel is bounded: a send waits while the network layer is
-/// behind, but never waits for the engine to take an input.
+/// The sender of the engine's effects to the network layer. The channel is bounded, so a send waits while the network
+/// layer is busy. A send never depends on the engine reading its inputs.
 #[derive(Debug, Clone)]
 pub(crate) struct SwarmSender {
     pub(super) driver: mpsc::Sender<SwarmEffect>,

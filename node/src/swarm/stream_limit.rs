@@ -25,8 +25,8 @@ const SHARED_STREAMS: usize = 256;
 /// requests.
 const STREAM_QUOTA: usize = super::meta::MAX_OPEN_PER_PEER;
 
-/// Limits the inbound streams of one connection, or serves as the template for new connections. Allows only the
-/// handshake stream until the remote is admitted.
+/// A limit on the inbound streams of one connection. Only the handshake stream is allowed until the remote peer is
+/// admitted. One instance without a connection serves as the template for new limiters.
 #[derive(Debug, Clone)]
 pub(super) struct StreamLimiter {
     reserved: Arc<Semaphore>,
@@ -46,7 +46,7 @@ impl Default for StreamLimiter {
 }
 
 impl StreamLimiter {
-    /// Creates the limiter of a new connection, with the same shared budget.
+    /// Creates the limiter for a new connection. The new limiter and `self` draw on one shared budget of streams.
     pub(super) fn for_connection(&self) -> Self {
         Self { shared: Arc::clone(&self.shared), ..Self::default() }
     }
@@ -66,7 +66,7 @@ impl StreamLimiter {
     }
 }
 
-/// A stream and its permit.
+/// A stream, with the permit that counts it against the limit on inbound streams.
 #[derive(Debug)]
 pub(super) struct LimitedStream<S> {
     inner: S,

@@ -29,7 +29,7 @@ use updraft_protocol::transfer::{CONTROL_PROTOCOL, DATA_PROTOCOL};
 
 use super::links::{LinkAction, PeerLinks};
 
-/// Time within which a new connection must carry a session. Otherwise the connection is closed.
+/// Time allowed for starting a session on a new connection. The connection is closed if the time runs out.
 pub(super) const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The two open streams of a session.
@@ -71,7 +71,8 @@ impl SessionBehaviour {
         }
     }
 
-    /// Closes all connections to `peer` except `keep`, which is still sending the reason for the disconnect.
+    /// Closes all connections to `peer` except `keep`. That connection stays open to send the peer the reason for the
+    /// disconnect.
     pub(super) fn close_others(&mut self, peer: PeerId, keep: Option<ConnectionId>) {
         if let Some(links) = self.peers.get_mut(&peer) {
             links.fail_others(keep, "this node ended the session");

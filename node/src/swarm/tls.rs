@@ -79,7 +79,8 @@ impl TlsUpgrade {
         Self::with_certificates(provider, CertifiedKey::new(vec![certificate], key))
     }
 
-    /// Creates the upgrade with the given certificates and ciphers, and checks neither.
+    /// Creates the TLS upgrade from the ciphers of `provider` and this node's certificate, `own`. Neither argument is
+    /// validated.
     pub(super) fn with_certificates(provider: CryptoProvider, own: CertifiedKey) -> Result<Self, TlsError> {
         let prefers_own_order = provider.cipher_suites.first() == Some(&cipher_suite::TLS13_CHACHA20_POLY1305_SHA256);
         let (provider, own) = (Arc::new(provider), Arc::new(SingleCertAndKey::from(own)));

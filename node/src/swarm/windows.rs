@@ -14,7 +14,8 @@ const BUDGET_BYTES: usize = 128 * 1024 * 1024;
 /// for 1 Gbit/s at 130 ms.
 const SHARE_DIVISOR: usize = 8;
 
-/// The bytes that remain for the yamux receive windows of new connections. Clones share the same counter.
+/// The remaining memory, in bytes, from which new connections get a share to grow their yamux receive windows. Clones
+/// use the same counter.
 #[derive(Debug, Clone)]
 pub(super) struct WindowBudget(Arc<AtomicUsize>);
 

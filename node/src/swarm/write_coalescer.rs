@@ -14,8 +14,7 @@ use futures::{AsyncRead, AsyncWrite, ready};
 
 use crate::common::lock::lock;
 
-/// Maximum number of buffered bytes, which is also the most that TLS accepts in one write. Bounds the memory of a
-/// connection.
+/// Maximum size of a connection's write buffer, in bytes. TLS accepts no more than this in one write.
 pub(super) const MAX_BYTES: usize = 64 * 1024;
 /// Offset at which data starts in the write buffer, chosen to avoid slow copies (see [`super::buffers`]). Frames are
 /// copied into the buffer behind a 12-byte yamux header, and out of it behind a 5-byte TLS header.

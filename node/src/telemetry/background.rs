@@ -22,7 +22,8 @@ enum WriterCommand {
     Barrier(SyncSender<()>),
 }
 
-/// A stream that a background thread writes to. Writing always succeeds, and never blocks.
+/// An output stream whose writes are queued and then performed by a background thread. Writing always succeeds, and
+/// never blocks.
 #[derive(Debug, Clone)]
 pub(crate) struct BackgroundWriter {
     stream: usize,
@@ -31,7 +32,8 @@ pub(crate) struct BackgroundWriter {
 }
 
 impl BackgroundWriter {
-    /// Starts one thread for all these streams, so that writes to different streams keep their order.
+    /// Wraps each of `streams` in a writer, and starts one background thread for all of them, so that writes to
+    /// different streams keep their order.
     pub(crate) fn start<const N: usize>(streams: [Box<dyn Write + Send>; N]) -> [Self; N] {
         let (commands, queue) = sync_channel(MAX_QUEUED_LINES);
         let lost = Arc::<AtomicU64>::default();

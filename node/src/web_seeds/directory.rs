@@ -55,7 +55,8 @@ impl WebSeedClient {
         Ok(found)
     }
 
-    /// Reads the blocks in `run` from the directory, one by one, and removes each from `run`.
+    /// Reads the requested blocks from the web seed's directory, one by one, and removes each request from the queue
+    /// `run`.
     pub(super) async fn read_blocks(&self, run: &mut VecDeque<WebBlockRequest>) -> Result<(), String> {
         while let Some(WebBlockRequest { path, block, .. }) = run.front() {
             let block = *block;

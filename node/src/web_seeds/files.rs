@@ -35,8 +35,9 @@ pub(crate) enum WebFileRequest {
     Path { path: String, max_bytes: u64 },
 }
 
-/// The head that was last assembled from a web seed, with the `ETag` of its timestamp. Reused only if the node trusts
-/// this timestamp or a newer one: otherwise an HTTP cache may have hidden a newer root.
+/// The head that was last assembled from a web seed's files, with the `ETag` of its timestamp file. The head is reused
+/// only after the node has accepted that timestamp or a newer one. Until then, a newer root may exist that an HTTP
+/// cache hid.
 #[derive(Debug, Clone)]
 pub(super) struct CachedHead {
     /// The node's root version when the head was assembled. The head shows whether a newer root than this exists.

@@ -29,7 +29,7 @@ const MAX_VERIFIED_KEYS: usize = 256;
 const NO_KEY: &str = "the artifact is encrypted there, and no peer has sent its key; if this machine can only make HTTP requests, name the HTTP server of the seed, too (--web-seed URL)";
 const WRONG_KEY: &str = "the artifact is encrypted there with another key than the seed has; copy it there again";
 
-/// The verified keys for one server, by artifact.
+/// The verified decryption keys of the artifacts on one web seed, by artifact digest.
 pub(super) type VerifiedKeys = Mutex<BTreeMap<Digest, ArtifactKey>>;
 
 /// The body of the HTTP response with which a node refuses to admit a machine.

@@ -17,7 +17,7 @@ struct MovedRange {
     shift: u32,
 }
 
-/// Translates old addresses to new ones.
+/// A map from the addresses in the old image to their addresses in the new image.
 #[derive(Debug)]
 pub(crate) struct AddressMap {
     /// The moved ranges, sorted and disjoint.
@@ -83,8 +83,8 @@ impl AddressMap {
         Self { intervals, slots, slot_bits }
     }
 
-    /// Returns how far an old address moved, and whether it lies in a copied range. An address outside all ranges gets
-    /// the shift of the preceding range.
+    /// Returns the distance by which the old `address` moved in the new image, and whether the address lies in a range
+    /// that the patch copies. Any other address gets the distance of the preceding copied range.
     pub(crate) fn shift(&self, address: u32) -> (u32, bool) {
         let Some(first) = self.intervals.first() else { return (0, false) };
         let slot = (address.saturating_sub(first.start) >> self.slot_bits) as usize;

@@ -49,7 +49,8 @@ struct WrongWindow<'a> {
     new: &'a [u8; MAX_WINDOW_BYTES],
 }
 
-/// Encodes or decodes the bytes of the new image, as corrected copies and insertions.
+/// The encoder or decoder of the new image's bytes. Each byte is either copied from the old image and corrected if
+/// necessary, or inserted.
 pub(crate) struct BodyCoder<'a, 'b, C> {
     pub(crate) coder: &'a mut C,
     pub(crate) old: &'a mut OldReader<'b>,

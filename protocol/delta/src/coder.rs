@@ -195,7 +195,8 @@ impl RangeDecoder {
         bit
     }
 
-    /// Decodes `count` raw bits. They are unpredictable for the processor too, so the loop does not branch on them.
+    /// Decodes `count` bits that were stored without a probability model. The loop is branch-free, because the
+    /// processor cannot predict such bits.
     pub(crate) fn raw_bits(&mut self, count: usize, mut next: impl FnMut() -> u32) -> u64 {
         let mut number = 0;
         let mut left = count;

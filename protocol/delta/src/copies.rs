@@ -14,10 +14,10 @@ use crate::DeltaError;
 use crate::coder::PatchCoder;
 use crate::model::{BitModel, NumberModel, code_tree};
 
-/// Old bytes to copy, and new bytes to insert after them.
+/// One operation of a patch: copy a range of old bytes, then insert some new bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CopyOp {
-    /// Position in the old image.
+    /// Position in the old image at which the copied range begins.
     pub(crate) from: u32,
     pub(crate) length: u32,
     pub(crate) insert: u32,

@@ -85,8 +85,8 @@ fn sections(file: &[u8]) -> (Vec<Section>, bool) {
     (sections, is_parsed)
 }
 
-/// Whether all tables of the executables in `file` were found. `false` for a Go program with missing tables, probably
-/// from a new version of Go. Patches of such a program are larger than they could be.
+/// Whether the parser found all expected tables in the executables in `file`. `false` for a Go program with an
+/// unrecognised table, probably built by a new version of Go. Patches for such a program are larger than necessary.
 pub fn is_fully_parsed(file: &[u8]) -> bool {
     programs(file).into_iter().all(|(_, program)| sections(program).1)
 }

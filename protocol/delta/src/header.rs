@@ -61,7 +61,7 @@ impl ImageHeader {
         Ok(header)
     }
 
-    /// Number of patch bytes that follow the header for this image.
+    /// Size, in bytes, of the image's data after this header: the coded bits and the compressed side streams.
     pub(crate) fn data_length(&self) -> u64 {
         self.bits_length + self.streams.iter().map(|(_, compressed)| compressed).sum::<u64>()
     }

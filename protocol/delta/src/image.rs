@@ -43,7 +43,8 @@ fn code(
     BodyCoder::new(coder, old, (&old_image, &new_image), AddressTranslator::new(&map)).code(&layout.copies)
 }
 
-/// The bytes of an image (files that are patched together), and each of its files with its position in the image.
+/// The content of an image (a group of files that are patched together): all its bytes, and a list of its files with
+/// their positions.
 #[derive(Clone, Copy)]
 pub(crate) struct ImageContent<'a> {
     pub(crate) bytes: &'a [u8],

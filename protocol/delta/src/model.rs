@@ -140,7 +140,7 @@ impl BitMixer {
     /// The largest weight, 8. Without a bound, a million well predicted bits would overflow the sums.
     const MAX: i32 = 1 << 17;
 
-    /// Codes a bit with the mixed prediction of `inputs`.
+    /// Encodes or decodes one bit, with a probability that combines the predictions of `inputs`.
     #[inline]
     pub(crate) fn code(
         &mut self,
@@ -170,7 +170,8 @@ impl BitMixer {
 #[repr(align(32))]
 struct NibbleModel([BitModel; 16]);
 
-/// Codes bytes that are predicted from two contexts. Contexts are hashed, and colliding ones share their statistics.
+/// A probability model that predicts each byte from two contexts. Contexts are hashed, so contexts with the same hash
+/// share their statistics.
 #[derive(Debug)]
 pub(crate) struct ByteModel {
     nibbles: [Vec<NibbleModel>; MIXER_INPUTS],

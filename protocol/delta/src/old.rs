@@ -15,8 +15,8 @@ const BLOCK_BYTES: u32 = 1 << 14;
 /// Memory budget, in bytes, for cached old content and LZMA dictionaries while a patch is applied.
 pub(crate) const MEMORY_BYTES: usize = 32 << 20;
 
-/// A view of the old bytes around a base position: 40 bytes before it, and the requested number after it. Indices count
-/// from the base position.
+/// A view of the old content around a base position, including the 40 bytes before that position. Indices count from
+/// the base position.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NearBytes<'a>(&'a [u8]);
 
@@ -35,7 +35,7 @@ impl<'a> NearBytes<'a> {
         Self(&self.0[count..])
     }
 
-    /// `count` bytes that begin `back` bytes before `index`.
+    /// Returns the `count` bytes that start at `index - back`.
     pub(crate) fn before(self, index: usize, back: usize, count: usize) -> &'a [u8] {
         &self.0[Self::BEFORE + index - back..][..count]
     }
@@ -89,7 +89,8 @@ impl<'a> OldReader<'a> {
         Self { source, length, blocks, last: (u32::MAX, 0), error: None }
     }
 
-    /// Takes the first read error of the source, if any. Failed reads have returned zeros instead of an error.
+    /// Returns and clears the first error in reading the old content, if any. Call this after reading, because a failed
+    /// read only yields zeros.
     pub(crate) fn take_error(&mut self) -> io::Result<()> {
         self.error.take().map_or(Ok(()), Err)
     }

@@ -53,7 +53,7 @@ pub(crate) const FIELD_KINDS: usize = 12;
 const PAGE_BITS: u32 = 0x60ff_ffe0;
 
 impl FieldKind {
-    /// The index that selects this kind's models.
+    /// The index of this field kind in the tables of probability models.
     pub(crate) fn index(self) -> usize {
         match self {
             FieldKind::Relative => 0,
@@ -144,7 +144,7 @@ impl FieldKind {
 pub(crate) struct AddressRef {
     at: u16,
     pub(crate) field: FieldKind,
-    /// The old address of the target. For [`FieldKind::Number`]: the number.
+    /// The address to which the field points in the old image. For [`FieldKind::Number`], the field's value.
     pub(crate) target: u32,
 }
 
@@ -163,17 +163,20 @@ impl AddressRef {
     }
 }
 
-/// Size, in bytes, of the chunks that are searched for references. A chunk's last reference may end beyond the chunk.
-/// This size is not part of the patch format.
+/// Size, in bytes, of the chunks in which old content is searched for references (address fields). A chunk's last
+/// reference may extend beyond the chunk. Changing the constant does not change the patch format.
 pub(crate) const CHUNK_BYTES: usize = 512;
 
-/// Old bytes are copied in windows of this many bytes. A window is extended to the end of its last reference.
+/// Regular size, in bytes, of the windows in which old content is copied. A window that would end inside a reference
+/// (an address field) is extended to include it.
 pub(crate) const WINDOW_BYTES: usize = 32;
 
-/// Maximum size of a window, in bytes. Reached when a pointer begins at the window's last regular byte.
+/// Maximum size of a copy window, in bytes: the regular size, plus space for an 8-byte pointer that begins at the
+/// window's end.
 pub(crate) const MAX_WINDOW_BYTES: usize = WINDOW_BYTES + 8;
 
-/// Maximum number of references that begin in a window, since each has at least 4 bytes.
+/// Maximum number of references (address fields) that begin in one copy window. The limit follows from their minimum
+/// size of 4 bytes.
 pub(crate) const MAX_REFERENCES: usize = 8;
 
 /// A chunk of an image that is searched for references.

@@ -185,7 +185,8 @@ impl ImageMap {
     }
 }
 
-/// Codes a list of regions. Values are sent as differences from predictions based on `base`, the list of the old image.
+/// Encodes or decodes the regions in `list`. Each value is stored as its difference from a prediction, which is derived
+/// from the old image's regions, `base`.
 pub(crate) fn code_regions(
     coder: &mut impl PatchCoder,
     list: &mut Vec<ImageRegion>,

@@ -80,7 +80,8 @@ pub(crate) struct CopiedRange {
 #[derive(Debug)]
 pub(crate) struct AddressTranslator<'a> {
     map: &'a AddressMap,
-    /// The range being copied. Jumps inside it stay right, so most references need no lookup.
+    /// The address range that is currently being copied. Targets inside the range move with it, so most references need
+    /// no lookup in the address map.
     pub(crate) copied: CopiedRange,
     /// The actual shifts of mispredicted targets, by old address.
     learned: ShiftCache,
@@ -152,7 +153,8 @@ impl<'a> AddressTranslator<'a> {
         nearest.filter(|(of, _)| of.abs_diff(number) <= 1 << 16).map_or(0, |&(_, shift)| shift)
     }
 
-    /// Records the new value of a number of the old image.
+    /// Records that a plain number field (not an address) changed from `old` to `new`, in order to predict how similar
+    /// numbers change.
     pub(crate) fn record_number(&mut self, old: u32, new: u32) {
         if old != 0 && old != u32::MAX {
             self.numbers[self.next_number] = (old, new.wrapping_sub(old));

@@ -18,16 +18,15 @@ use super::wire::Head;
 /// Proof of equivocation: two published metadata files, each validly signed under the same root, that contradict each
 /// other.
 ///
-/// For the timestamp role, the files are two timestamps. They have one version but different contents, or the history
-/// in one omits the other, or they state different contents for one snapshot version. For the snapshot role, the files
-/// are two heads whose snapshots list different contents for one version of a role.
+/// For the timestamp role, the files are two timestamps for which `Timestamp::contradicts` is true. For the snapshot
+/// role, the files are two heads whose snapshots list different hashes for the same version of a role.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Evidence {
     /// The role whose key signed both files.
     pub role: RoleName,
-    /// The exact bytes of the file that sorts first.
+    /// The exact bytes of the first of the two contradicting files, in bytewise order.
     pub one: Vec<u8>,
-    /// The exact bytes of the other file.
+    /// The exact bytes of the second of the two contradicting files, in bytewise order.
     pub other: Vec<u8>,
 }
 
@@ -55,7 +54,7 @@ pub struct EvidenceSummary {
     pub role: RoleName,
     /// The versions of the two contradicting files, which may be equal.
     pub versions: (u64, u64),
-    /// The digests of the two signed parts.
+    /// The digest of the signed part of each of the two contradicting files.
     pub digests: (Digest, Digest),
 }
 

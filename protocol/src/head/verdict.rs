@@ -31,10 +31,10 @@ pub struct AcceptedHead {
     /// The new trusted metadata: the timestamp, the snapshot, and the inline roles that could be applied.
     /// [`TrustedMetadata::missing_roles`] lists what remains to be fetched.
     pub trusted: TrustedMetadata,
-    /// The inline targets, by path, each as the new metadata signs it.
+    /// The path and the bytes of each target file that the head includes, verified against the new metadata.
     pub targets: Vec<(String, Vec<u8>)>,
-    /// The root version that the sender stated. This number is not signed, so a higher version is a reason to request
-    /// roots, not to penalise a peer.
+    /// The root version that the head's sender stated. The number is unsigned: if it is higher than the trusted
+    /// version, the node requests newer roots, but penalises no peer.
     pub root_version: u64,
 }
 

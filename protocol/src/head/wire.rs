@@ -19,8 +19,8 @@ pub enum HeadError {
     NotCanonical,
 }
 
-/// The message that nodes gossip: the exact bytes of the newest timestamp and snapshot, and small files that belong to
-/// them.
+/// The message that nodes gossip: the exact bytes of the newest timestamp and snapshot, plus some small role and target
+/// files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Head {
     /// The version of the sender's trusted root. Only a hint, because it is not signed.

@@ -18,7 +18,8 @@ pub(super) enum VerifyingKey {
 }
 
 impl VerifyingKey {
-    /// Decodes `public`, if the pair of key type and scheme is supported.
+    /// Decodes the key material `public`. `None` if it is invalid, or the pair of `keytype` and `scheme` is not
+    /// supported.
     pub(super) fn read(keytype: &str, scheme: &SignatureScheme, public: &str) -> Option<Self> {
         match (scheme, keytype) {
             (SignatureScheme::Ed25519, "ed25519") => ed25519(public),

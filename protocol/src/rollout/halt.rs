@@ -14,7 +14,7 @@ pub struct HaltThreshold {
     /// Percentage of failed nodes at which the rollout halts, 1 to 100. Counted among the nodes that finished the
     /// install or stopped reporting.
     pub failures_percent: u8,
-    /// Number of nodes that must have finished before a halt; at least 1.
+    /// Minimum number of nodes that must have finished the install before the rollout can be halted; at least 1.
     pub min_reports: u32,
     /// Seconds after which a node that began an install and reported no outcome counts as failed. With `None`, such a
     /// node never counts as failed.

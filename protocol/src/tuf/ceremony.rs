@@ -131,9 +131,9 @@ fn verify_chain(roots: &[Vec<u8>]) -> Result<TrustedMetadata, CeremonyError> {
 }
 
 impl Ceremony {
-    /// Creates a ceremony that applies `edits` to `trusted`. `roots` is the whole chain of exact root files, oldest
-    /// first. A role that gets new keys is also drafted, with only its version and `expires` changed. The exception is
-    /// a role that the seed signs, for which `is_online` returns `true`.
+    /// Creates a ceremony that applies `edits` to `trusted`. `roots` holds the bytes of every root file, oldest first.
+    /// A role that must be signed again because its keys change gets a draft too, with the next version and the expiry
+    /// time `expires`. Delegated roles that the seed signs (`is_online` returns `true`) get no such draft.
     ///
     /// # Errors
     ///
@@ -348,8 +348,8 @@ impl Ceremony {
         })
     }
 
-    /// Returns a drafted role whose metadata or signers in `trusted` have changed since the draft was made; `None` if
-    /// all drafts still apply. Changes to other roles do no harm.
+    /// Returns a role whose draft is outdated, because the role's metadata or signers in `trusted` have changed since
+    /// it was drafted. `None` if no draft is outdated. Changes to roles without a draft are ignored.
     pub fn outdated_role(&self, trusted: &TrustedMetadata) -> Option<RoleName> {
         let is_drafted = |role: &RoleName| self.drafts.iter().any(|draft| draft.role == *role);
         let is_outdated = |draft: &&CeremonyDraft| {

@@ -8,8 +8,8 @@ use crate::canonical;
 
 /// The field `custom` of a target (TUF 4.5): any JSON.
 ///
-/// A node keeps this field for every listed release, and reads it only when the list changes. So it is stored as text:
-/// the parsed value takes six times the memory.
+/// Stored as text, because the parsed value takes six times the memory. A node keeps this field for every listed
+/// release, but parses it only when the list of releases changes.
 #[derive(Clone, PartialEq, Eq)]
 pub struct CustomJson(Box<str>);
 

@@ -35,7 +35,8 @@ pub struct DelegatedRole {
     pub keyids: Vec<KeyId>,
     /// Number of distinct keys that must sign the role; at least 1.
     pub threshold: u64,
-    /// Whether the search for a path that this delegation covers ends at this role, even if the role lacks the target.
+    /// Whether the delegation is terminating: a lookup of a path that it covers tries no later delegation, even if this
+    /// role lacks the target.
     pub terminating: bool,
     /// Path patterns; `*` and `?` stand for characters other than `/`.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -111,8 +111,8 @@ impl Envelope {
         (self.bytes, self.signed)
     }
 
-    /// Whether the bytes are the canonical encoding of these signatures and this signed part: no unknown fields, no
-    /// white space, signatures sorted by key id.
+    /// Whether the file is in canonical form: no unknown envelope fields, no white space, and signatures sorted by key
+    /// id.
     pub(super) fn is_canonical(&self) -> bool {
         self.bytes == encode(&self.signatures_plain(), &self.message)
     }

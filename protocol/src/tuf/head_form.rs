@@ -47,8 +47,8 @@ impl TrustedMetadata {
         threshold::exact_form(&metadata.envelope().ok()?, &self.root.authority(role))
     }
 
-    /// Reads one top-level role in the form that a head carries: canonical, with exactly the threshold of signatures
-    /// under the trusted root. Version and expiry are not checked.
+    /// Parses and verifies a top-level role in the exact form that a head requires: canonical JSON, with exactly as
+    /// many signatures as the trusted root's threshold. Version and expiry are not checked.
     pub(crate) fn read_exact<T: Role>(&self, role: TopRole, bytes: &[u8]) -> Result<Verified<T>, HeadFormError> {
         let envelope = Envelope::parse(&role.name(), bytes, T::MAX_BYTES)?;
         if !envelope.is_canonical() {
@@ -83,7 +83,8 @@ impl TrustedMetadata {
         Err(refusal)
     }
 
-    /// Reads the timestamp and the snapshot of one head, which must belong together.
+    /// Parses and verifies the timestamp and the snapshot of one head, and checks that the timestamp names this
+    /// snapshot.
     pub(crate) fn read_pair(
         &self,
         timestamp: &[u8],

@@ -41,7 +41,7 @@ pub enum TargetResolution {
     NotFound,
 }
 
-/// Whether the trusted metadata may still be acted upon.
+/// The freshness of the trusted metadata: whether it is complete and unexpired, so that a node may act on it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Freshness {
     /// No top-level role (root, timestamp, snapshot or targets) has expired.
@@ -71,9 +71,9 @@ impl TrustedMetadata {
         (!current).then(|| RoleRequest::new(role, meta, MAX_SNAPSHOT_BYTES))
     }
 
-    /// The targets roles to fetch, parents first: those that the snapshot lists, that a loaded role delegates to, and
-    /// that are not loaded. More may appear as these are loaded. The metadata is complete when this list is empty and
-    /// [`TrustedMetadata::missing_snapshot`] is `None`.
+    /// Returns the targets roles still to fetch, delegators first. A role is missing if the snapshot lists it and a
+    /// loaded role delegates to it, but it is not loaded. Loading a role may reveal more missing roles. The metadata is
+    /// complete when this list is empty and [`TrustedMetadata::missing_snapshot`] is `None`.
     pub fn missing_roles(&self) -> Vec<RoleRequest> {
         let Some(snapshot) = &self.snapshot else {
             return Vec::new();
@@ -216,8 +216,8 @@ impl TrustedMetadata {
         fresh_until(first, now)
     }
 
-    /// Like [`TrustedMetadata::freshness`], but also reports expiry if `role` itself has expired, or every chain of
-    /// delegations to `role` has.
+    /// Like [`TrustedMetadata::freshness`], but also checks the delegated `role`. The role counts as expired if its own
+    /// metadata has expired, or if every delegation chain to it contains an expired role.
     pub fn role_freshness(&self, role: &RoleName, now: UtcTime) -> Freshness {
         let top = self.freshness(now);
         let Freshness::Fresh { until } = top else {

@@ -73,7 +73,7 @@ impl RoleName {
         &self.0
     }
 
-    /// Whether this is one of the four top-level roles, which nobody may delegate to.
+    /// Whether this is one of the four top-level roles. A delegation to such a role is invalid.
     pub(crate) fn is_top_level(&self) -> bool {
         matches!(self.as_str(), "root" | "timestamp" | "snapshot" | "targets")
     }
@@ -153,7 +153,8 @@ pub(super) fn check_keys(keys: &KeyTable) -> Result<(), String> {
     Ok(())
 }
 
-/// Hashes of one file, by algorithm. SHA-256 and SHA-512 are checked; others are kept.
+/// The hashes of one file, by algorithm. SHA-256 and SHA-512 hashes are checked; hashes of other algorithms are stored
+/// but not checked.
 #[derive(Clone, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
 #[serde(from = "BTreeMap<String, String>", into = "BTreeMap<String, String>")]
 pub struct Hashes(Box<[(Box<str>, Box<str>)]>);
@@ -169,8 +170,8 @@ impl Hashes {
         self.0.is_empty()
     }
 
-    /// Every stated hash: its algorithm, and its text as signed. Before using the text in a file name (consistent
-    /// snapshots, TUF 6.2), the caller must check that it is hexadecimal.
+    /// Iterates over the hashes as pairs of algorithm and unvalidated hash text. Before using the text in a file name
+    /// (consistent snapshots, TUF 6.2), the caller must check that it is hexadecimal.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0.iter().map(|(algorithm, hash)| (&**algorithm, &**hash))
     }
@@ -255,12 +256,13 @@ impl FileMeta {
         self.hashes.sha256()
     }
 
-    /// Maximum number of bytes to read: the stated length, never above `limit`.
+    /// Returns the maximum number of bytes to read of the file: its stated length, capped at `limit`, or `limit` if no
+    /// length is stated.
     pub fn max_length(&self, limit: u64) -> u64 {
         self.length.map_or(limit, |length| length.min(limit))
     }
 
-    /// Whether a hash is stated and `bytes` match it.
+    /// Whether this entry pins `bytes` by hash: it states a hash, and `bytes` match that hash.
     pub fn pins(&self, bytes: &[u8]) -> bool {
         self.hashes.check(bytes).is_ok()
     }

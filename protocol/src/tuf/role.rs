@@ -141,7 +141,8 @@ impl Root {
         }
     }
 
-    /// Whether `newer` removes a key that this root lists for `role` (TUF 5.3.11).
+    /// Whether the root `newer` rotates the keys of `role`, by removing a key that this root lists for the role (TUF
+    /// 5.3.11).
     pub fn is_rotated_by(&self, newer: &Self, role: TopRole) -> bool {
         !self.authority(role).is_kept_by(&newer.authority(role))
     }
@@ -186,14 +187,14 @@ pub struct Timestamp {
     pub version: u64,
     /// The expiry time.
     pub expires: UtcTime,
-    /// The newest snapshot.
+    /// The version, length and hashes of the newest snapshot.
     pub snapshot: FileMeta,
     /// The time of signing, by the seed's clock.
     pub signed_at: Option<UtcTime>,
     /// SHA-256 of the canonical signed part of the timestamp before this one.
     pub prev_sha256: Option<Digest>,
-    /// Digests of the timestamps before the previous one, newest first. With them, a node that missed some timestamps
-    /// can still detect a fork.
+    /// Digests of earlier timestamps, newest first, starting two versions before this one. A node that missed some
+    /// timestamps uses them to detect a fork.
     pub ancestors: Vec<Digest>,
     /// Fields that this version does not know.
     pub other: BTreeMap<String, Value>,
@@ -225,8 +226,9 @@ impl Timestamp {
         }
     }
 
-    /// Whether two validly signed timestamps prove equivocation. They do if they have one version but different
-    /// contents, if the history in one omits the other, or if they state different contents for one snapshot version.
+    /// Whether two validly signed timestamps prove equivocation. True in three cases: they have the same version but
+    /// different contents; the newer one records a different digest for the older one's version; or they state
+    /// different hashes for the same snapshot version.
     pub fn contradicts(one: &Verified<Self>, other: &Verified<Self>) -> bool {
         if FileMeta::contradict(&one.snapshot, &other.snapshot) {
             return true;
@@ -288,7 +290,7 @@ pub struct Snapshot {
     pub version: u64,
     /// The expiry time.
     pub expires: UtcTime,
-    /// The targets roles that belong together, by `ROLE.json` (the role name itself, unquoted).
+    /// The entry of each targets role in this snapshot, keyed by `ROLE.json`. The role name is not percent-encoded.
     pub meta: BTreeMap<String, FileMeta>,
     /// Fields that this version does not know.
     pub other: BTreeMap<String, Value>,
@@ -339,9 +341,9 @@ pub struct Targets {
     pub targets: BTreeMap<String, TargetInfo>,
     /// The roles to which this role delegates target paths.
     pub delegations: Option<Delegations>,
-    /// The lowest version of each product that may be installed. Counts only in the top-level targets role.
+    /// The lowest version of each product that may be installed. Ignored except in the top-level targets role.
     pub security_floor: BTreeMap<Product, Version>,
-    /// Whether guests may download without a ticket. Counts only in the role `members`.
+    /// Whether guests may download without a ticket. Ignored except in the role `members`.
     pub admits_guests: bool,
     /// Fields that this version does not know.
     pub other: BTreeMap<String, Value>,

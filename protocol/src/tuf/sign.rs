@@ -16,8 +16,8 @@ use super::signed_part::Role;
 
 /// Signs `role` with `keys`, and returns the exact bytes of its metadata file.
 ///
-/// A head may carry only envelopes with exactly the threshold of signatures, so sign timestamp and snapshot with that
-/// many keys, not with all.
+/// For a timestamp or snapshot, pass exactly as many keys as the role's threshold: a head must not carry more
+/// signatures.
 pub fn sign_role<T: Role>(role: &T, keys: &[&SigningKey]) -> Vec<u8> {
     let message = canonical::encode(&Value::Object(role.to_signed()));
     build_envelope(&message, Vec::new(), keys)

@@ -27,7 +27,7 @@ impl RoleSigners {
         Self { threshold: authority.threshold, keys }
     }
 
-    /// Whether the key of this id may sign.
+    /// Whether `keyid` is listed among the keys that may sign the role.
     pub fn lists(&self, keyid: &KeyId) -> bool {
         self.keys.iter().any(|(known, _)| known == keyid)
     }
@@ -79,8 +79,8 @@ impl TrustedMetadata {
         self.role(&RoleName::members()).is_some_and(|members| members.admits_guests)
     }
 
-    /// Every role that has keys: the top-level ones, then those that the top-level targets role
-    /// delegates to, in its order.
+    /// Returns every role that has signing keys: the top-level roles, then the delegations of the top-level targets
+    /// role, in order of priority.
     pub fn signed_roles(&self) -> Vec<RoleName> {
         let mut roles: Vec<RoleName> = TopRole::ALL.map(TopRole::name).into();
         if let Some(targets) = self.role(&RoleName::targets()) {

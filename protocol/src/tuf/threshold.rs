@@ -36,7 +36,7 @@ impl<'a> RoleAuthority<'a> {
         keys
     }
 
-    /// Whether every key that may sign under `self` may also sign under `newer`.
+    /// Whether `newer` keeps every key that `self` authorises.
     pub(super) fn is_kept_by(&self, newer: &RoleAuthority<'_>) -> bool {
         let kept = newer.distinct_keys();
         self.distinct_keys().iter().all(|(_, key)| kept.iter().any(|(_, other)| other.is_same_key(key)))
@@ -72,7 +72,7 @@ pub(super) fn check(envelope: &Envelope, authority: &RoleAuthority<'_>) -> Resul
 }
 
 /// Checks that the envelope has exactly `threshold` signatures, each valid and by a distinct key of the role. A key
-/// that has several ids must sign under the first: another id would give a second encoding of the same signature.
+/// that is listed under several ids must sign with the first id, so that the envelope has only one valid encoding.
 pub(super) fn check_exact(envelope: &Envelope, authority: &RoleAuthority<'_>) -> Result<(), TufError> {
     let keys = authority.distinct_keys();
     let is_listed = |signature: &Signature| keys.iter().any(|(keyid, _)| **keyid == signature.keyid);
@@ -85,8 +85,8 @@ pub(super) fn check_exact(envelope: &Envelope, authority: &RoleAuthority<'_>) ->
     Err(TufError::Signatures { role: envelope.role().clone(), valid: 0, threshold: authority.threshold })
 }
 
-/// Whether all signatures of a verified envelope are in their canonical form. An ECDSA signature is malleable: anybody
-/// can derive its second form.
+/// Whether all signatures of a verified envelope are in their canonical form. Needed because anybody can turn an ECDSA
+/// signature into a second valid one, which would change the file's bytes.
 pub(super) fn has_canonical_signatures(envelope: &Envelope, authority: &RoleAuthority<'_>) -> bool {
     envelope.signatures().iter().all(|signature| {
         let key = authority.keys.get(&signature.keyid);

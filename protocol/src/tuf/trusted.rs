@@ -56,7 +56,8 @@ pub enum MetadataChange {
 #[derive(Debug, Clone)]
 pub(super) struct LoadedRole {
     pub(super) metadata: Verified<Targets>,
-    /// The delegators whose keys have signed the file, each with the digest of its metadata at the time of the check.
+    /// The delegators against whose key lists the file was verified, each with the digest of that delegator's metadata
+    /// at the time.
     pub(super) verified_for: BTreeMap<RoleName, Digest>,
     /// Digest of the snapshot that lists exactly this file.
     listed_by: Digest,
@@ -147,8 +148,9 @@ impl TrustedMetadata {
         &self.root
     }
 
-    /// Version of the root that introduced the current timestamp keys, or of the root from which trust started.
-    /// Timestamp versions under an earlier root are not comparable with current ones.
+    /// Returns the root version since which the current timestamp keys are in effect. If the keys never changed, this
+    /// is the version of the first trusted root. Timestamp versions from before that root cannot be compared with
+    /// current ones.
     pub fn timestamp_keys_since(&self) -> u64 {
         self.timestamp_keys_since
     }

@@ -29,7 +29,7 @@ pub struct PushReadiness {
     pub peers: usize,
     /// Number of connected peers that are seeds.
     pub seeds: usize,
-    /// Whether this node's metadata is complete.
+    /// Whether this node has a complete set of metadata.
     pub has_all_metadata: bool,
     /// Whether a seed has announced newer metadata than this node has.
     pub is_behind: bool,
@@ -218,8 +218,8 @@ impl Engine {
         Some(outgoing.view(self.catalog.view().map(AsRef::as_ref), now.mono_ms))
     }
 
-    /// The bytes of the role metadata that this node is pushing, if `file` names it and `peer` is a seed that received
-    /// the push.
+    /// The bytes of the role metadata that this node is pushing, for a `peer` that requests `file`. `None` unless
+    /// `file` is that metadata and `peer` is a seed that received the push.
     pub(super) fn pushed_role(&self, peer: &PeerId, file: &MetaFile) -> Option<Vec<u8>> {
         let MetaFile::Role { name, version } = file else { return None };
         let outgoing = self.pushes.outgoing.as_ref()?;

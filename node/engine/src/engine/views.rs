@@ -114,7 +114,7 @@ impl Engine {
         self.peers.punch_counts()
     }
 
-    /// The addresses and reason of the last failed dial; `None` while a peer is connected.
+    /// A message with the addresses and the error of the last failed dial; `None` while any peer is connected.
     pub fn dial_error(&self) -> Option<&str> {
         self.dial_error.as_deref().filter(|_| self.connected_peers() == 0)
     }

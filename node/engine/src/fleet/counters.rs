@@ -27,10 +27,10 @@ pub(crate) type ChannelKey = (Product, Channel);
 pub struct StatusGroup {
     pub state: MachineState,
     pub gate: Option<GateName>,
-    /// The reason that the machines reported, if an operator must act; otherwise `None`. The reasons of waiting
-    /// machines all differ, and would split the groups.
+    /// The reason that the machines reported for their state; `None` unless an operator must act. Machines that merely
+    /// wait each report a different reason, so keeping it would put each in a group of its own.
     pub reason: Option<String>,
-    /// Time at which the closed gate opens by itself, if that is known.
+    /// Time at which the gate that blocks the install opens by itself, if that is known.
     pub opens_at: Option<UtcTime>,
     pub runs: Option<Version>,
 }
@@ -111,7 +111,8 @@ fn rules(
 }
 
 impl FleetCounters {
-    /// Switches to the channels of `view`. Returns whether all machines must be counted again.
+    /// Replaces the counted channels with those of the metadata `view`. Returns whether all machines must be counted
+    /// again.
     pub(crate) fn set_view(&mut self, view: &Arc<CatalogView>) -> bool {
         if self.view.as_ref().is_some_and(|before| Arc::ptr_eq(before, view)) {
             return false;

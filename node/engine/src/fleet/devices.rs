@@ -31,8 +31,8 @@ fn evictable(records: &BTreeMap<DeviceKey, DeviceRecord>, now: UtcTime) -> Optio
     record.seen.is_none_or(|seen| now.seconds_since(seen) >= IDLE_TTL_S).then_some(device)
 }
 
-/// Whether a device's last-seen time is so old that its poll should be passed to the engine. Most polls are not passed
-/// on, because each causes a disk write.
+/// Whether a device's stored last-seen time is old enough to be refreshed. Only then is the device's poll passed to the
+/// engine, because each refresh causes a disk write.
 pub fn needs_refresh(record: &DeviceRecord, now: UtcTime) -> bool {
     record.seen.is_none_or(|seen| now.seconds_since(seen) >= IDLE_TTL_S / 2)
 }
@@ -94,9 +94,9 @@ impl DeviceRegistry {
         Some(record)
     }
 
-    /// The install results of all devices, merged into one record for each channel, as reported to a seed. The record
-    /// is that of the device that tried the newest release, and a failure of that release outweighs a success. So the
-    /// devices on a channel share one vote in an automatic halt.
+    /// The install results of all devices, merged into one record for each channel, as reported to a seed. Each record
+    /// describes the newest release that any device tried, and shows a failure if that release failed on any device. So
+    /// the devices on a channel count as one machine towards an automatic halt.
     pub(crate) fn products(&self) -> BTreeMap<(Product, Channel), ProductRecord> {
         let mut products: BTreeMap<_, ProductRecord> = BTreeMap::new();
         for (device, record) in &self.0 {

@@ -45,8 +45,8 @@ pub struct InstallTally {
 pub struct CountedBuilds {
     /// Builds of the release itself.
     pub own: BTreeSet<Digest>,
-    /// Builds of intermediate releases, each with the builds of the final release that it leads to. An intermediate
-    /// build counts as rolled out to a node once such a final build is.
+    /// Maps each build of an intermediate release to the builds of the final release that it leads to. The rollout of
+    /// an intermediate build has reached a node if the rollout of one of those final builds has.
     pub intermediate: BTreeMap<Digest, BTreeSet<Digest>>,
 }
 
@@ -87,8 +87,8 @@ pub(super) struct TallyQuery<'a> {
     pub(super) policy: &'a ChannelPolicy,
     /// The artifacts whose installs count for the release.
     pub(super) builds: &'a CountedBuilds,
-    /// Time since which the seed has been able to receive reports. `None` if it cannot receive any now, so that a
-    /// node's silence proves nothing.
+    /// Time since which the seed has been able to receive reports. `None` if it cannot receive any now; a node that
+    /// does not report is then not counted as failed.
     pub(super) listening_since: Option<UtcTime>,
 }
 
@@ -171,12 +171,12 @@ pub(crate) fn is_forgiven(policy: &ChannelPolicy, last: &InstallReport) -> bool 
     last.outcome != InstallOutcome::Installed && policy.resumed_at.is_some_and(|resumed_at| last.at <= resumed_at)
 }
 
-/// The halt threshold that applies to every channel in addition to the configured threshold. A release that failed on
-/// every machine so far must not reach more machines.
+/// The built-in halt threshold: a release that has failed on every machine so far must not reach more machines. Applies
+/// to every channel, in addition to the configured threshold.
 pub const FAILED_EVERYWHERE: HaltThreshold = HaltThreshold { failures_percent: 100, min_reports: 3, silence_s: None };
 
-/// Decides whether a channel must halt. Returns the reason, or `None` if the rollout continues. The reason contains
-/// only numbers, because it is public, while the reports of nodes are only for their seed.
+/// Decides whether a channel must halt. Returns the reason, or `None` if the rollout continues. The reason is public,
+/// so it contains only counts and no text from the nodes' reports, which only the seed may see.
 pub fn evaluate(policy: &ChannelPolicy, tally: &InstallTally) -> Option<String> {
     let version = policy.version.as_ref().filter(|_| !policy.paused)?;
     let limits = [policy.halt, Some(FAILED_EVERYWHERE)];

@@ -17,7 +17,8 @@ use crate::io::NodeRecord;
 /// The value that a node reports in place of a gate name while all gates are open and the release is downloading.
 pub(crate) const DOWNLOADING: &str = "downloading";
 
-/// Longest time for which a working machine stays unseen, in seconds. Every machine connects to its seed once a day.
+/// Maximum number of seconds between two connections of a working machine to its seed. Every machine connects once a
+/// day.
 pub(crate) const MAX_UNSEEN_S: i64 = 25 * 60 * 60;
 
 /// The state of a machine, in one word. States in which a person must act come first.
@@ -52,13 +53,13 @@ pub struct MachineStatus<T = String> {
     pub gate: Option<GateName>,
     /// The reason for the state, as the machine reported it; `None` if there is no reason.
     pub reason: Option<T>,
-    /// Time at which the closed gate opens by itself, if that is known.
+    /// Time at which the gate that blocks the install opens by itself, if that is known.
     pub opens_at: Option<UtcTime>,
-    /// The party that can open the gate; `None` if no action is needed.
+    /// The party that can open the gate that blocks the install; `None` if no action is needed.
     pub opened_by: Option<OpenedBy>,
 }
 
-/// Whether a machine is connected to its seed. In a large fleet most connect only once a day.
+/// The state of a machine's connection to its seed. In a large fleet, most machines connect only once a day.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MachinePresence {
     Connected,

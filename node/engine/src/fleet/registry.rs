@@ -126,8 +126,9 @@ impl NodeRegistry {
         }
     }
 
-    /// Records which nodes are connected, and forgets machines that have left for good. Connected nodes that follow a
-    /// product get a vote in automatic halts while the daily quota lasts, the longest-known first.
+    /// Records which nodes are connected, and forgets machines that have left for good. Also gives a vote to connected
+    /// permanent members that follow a product, so that their install results count towards automatic halts. A daily
+    /// quota limits new votes, and the longest-known nodes come first.
     pub(crate) fn update(&mut self, connected: &[PeerId], now: UtcTime) {
         let latest = self.latest.replace(now);
         if latest.is_some_and(|latest| now < latest) {
@@ -181,12 +182,12 @@ impl NodeRegistry {
         &self.nodes
     }
 
-    /// The ticket claims of every machine that enrolled here.
+    /// The ticket terms of every machine that enrolled at this seed.
     pub(crate) fn terms(&self) -> Arc<BTreeMap<PeerId, Terms>> {
         Arc::clone(&self.terms)
     }
 
-    /// Enrols a connected machine that presented a ticket with these claims.
+    /// Enrols a connected machine that presented a ticket with `terms`.
     pub(crate) fn enrol(&mut self, peer: &PeerId, terms: Terms, now: UtcTime) {
         self.mark_seen(peer, now);
         let Some(node) = self.nodes.get_mut(peer).filter(|_| self.terms.get(peer) != Some(&terms)) else { return };
@@ -195,8 +196,8 @@ impl NodeRegistry {
         self.dirty.add(peer);
     }
 
-    /// Records the ticket that a machine's grant names. The grant may be signed with a stolen key, so this does not
-    /// enrol the machine.
+    /// Records the `terms` of a machine's ticket as its grant states them. Does not enrol the machine, because the
+    /// grant may be signed with a stolen key.
     pub(crate) fn note_ticket(&mut self, peer: &PeerId, terms: &Terms) {
         if let Some(node) = self.nodes.get_mut(peer).filter(|node| node.terms.is_none()) {
             (node.terms, node.is_known_by_grant) = (Some(terms.clone()), true);
@@ -255,8 +256,8 @@ impl NodeRegistry {
         attempts
     }
 
-    /// Returns the lasting nodes of the fleet that have not connected for `gone_after_s` seconds, and marks them so
-    /// that each is returned only once.
+    /// Returns the permanent members that follow a product and have not connected for `gone_after_s` seconds. Marks
+    /// these nodes, so that each is returned only once.
     pub(crate) fn take_missing(&mut self, gone_after_s: i64, now: UtcTime) -> Vec<PeerId> {
         let is_gone = |seen: UtcTime| now.seconds_since(seen) >= gone_after_s;
         if self.oldest_seen.is_some_and(|seen| !is_gone(seen)) {

@@ -10,7 +10,7 @@ pub struct ActivationSettings {
     pub activation: Option<Activation>,
     /// The health check of a new release; `None` if releases are not checked.
     pub health: Option<HealthPolicy>,
-    /// Maximum number of starts of one release before it is given up.
+    /// Maximum number of attempts to start one release before its install fails.
     pub max_attempts: u32,
     /// Whether a release's files may get setuid, setgid and capabilities.
     pub allow_setuid: bool,
@@ -26,8 +26,8 @@ impl Default for ActivationSettings {
 }
 
 impl ActivationSettings {
-    /// Whether an install can still fail after `current` points at the new release, because an activation or a health
-    /// check is configured.
+    /// Whether an install can still fail after the `current` link is switched to the new release. True if an activation
+    /// or a health check is configured.
     pub fn can_fail(&self) -> bool {
         self.activation.is_some() || self.health.is_some()
     }
@@ -45,7 +45,7 @@ pub struct PreInstallHook {
     /// The command, which exits with status 0 to allow the install.
     pub command: Vec<String>,
     pub timeout_ms: u64,
-    /// Longest time for which the hook may defer a release.
+    /// Maximum number of seconds for which the pre-install hook may defer a release.
     pub max_defer_s: u32,
 }
 
@@ -77,7 +77,7 @@ pub struct HealthPolicy {
     pub timeout_ms: u64,
     /// Number of consecutive health checks that must succeed.
     pub successes: u32,
-    /// Number of consecutive health checks that must fail before a release that worked is given up.
+    /// Number of consecutive failed health checks after which a previously healthy release counts as failed.
     pub failures: u32,
     /// Length of the probation (soak time).
     pub probation_ms: u64,

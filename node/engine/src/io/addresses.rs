@@ -52,9 +52,9 @@ pub fn is_local(ip: IpAddr, own: &BTreeSet<IpAddr>) -> bool {
     }
 }
 
-/// Whether the remote end at the multiaddress `address` is at the site of a node that listens on `own`: on the same
-/// machine, link or subnet, or in the same site prefix of a large private network. A private network may span the
-/// world, so sharing one is not enough.
+/// Whether the multiaddress `address` is at the same site as a node that listens on `own`. True if both are on the same
+/// machine, link or subnet, or in the same site prefix of a large private network. Being in the same private network is
+/// not enough, because such a network may span the world.
 pub fn is_near(address: &str, own: &BTreeSet<IpAddr>) -> bool {
     if address.contains("/p2p-circuit") {
         return false;

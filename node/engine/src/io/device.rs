@@ -12,7 +12,7 @@ use updraft_protocol::time::UtcTime;
 pub struct DeviceKey {
     pub product: Product,
     pub channel: Channel,
-    /// The device's name for itself.
+    /// The name that the device reports.
     pub name: String,
 }
 
@@ -28,7 +28,7 @@ pub enum DeviceInput {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeviceReport {
     pub device: DeviceKey,
-    /// The version of the release that the device reports on. `artifact` is the digest of that release.
+    /// The version of the release that the device reports on.
     pub version: Version,
     pub artifact: Digest,
     /// The progress or result of the install.

@@ -174,7 +174,7 @@ pub struct MembershipRecord {
     pub grant: Option<Signed>,
     /// All signed revocations of machines and tickets that this node knows.
     pub revoked: Vec<Signed>,
-    /// On a seed: the machine that has used each single-use ticket.
+    /// On a seed: the ids of the used single-use tickets, each with the machine that used it.
     pub used: BTreeMap<u64, PeerId>,
 }
 
@@ -227,7 +227,7 @@ impl LearnedFacts {
 pub struct SecurityFloor {
     /// The lowest version of the product that may be installed.
     pub version: Version,
-    /// Version of the root whose targets key signed the floor. The floor lapses once a later root removes that key.
-    /// This is the way to lower a floor on purpose, and no online key can do it.
+    /// Version of the root whose targets key signed this security floor. The floor lapses once a later root removes
+    /// that key. So lowering a floor on purpose takes a new root, which no online key can sign.
     pub root_version: u64,
 }

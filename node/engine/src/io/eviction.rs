@@ -18,8 +18,8 @@ const V6_SITE_BITS: u32 = 48;
 /// Prefix length of an IPv6 subnet. One machine can use all addresses in it (RFC 4291 §2.5.1).
 const V6_SUBNET_BITS: u32 = 64;
 
-/// The network prefixes of a remote address, the widest first: the /24 and the address for IPv4, the /48 and the /64
-/// for IPv6. Both are the unspecified address if the remote address is unknown.
+/// Two network prefixes of a remote address, the wider first: /24 and /32 for IPv4, /48 and /64 for IPv6. If the remote
+/// address is unknown, both are the unspecified address.
 pub type NetworkPrefixes = [IpAddr; 2];
 
 /// The two network prefixes that `ip` belongs to, the widest first.
@@ -35,9 +35,9 @@ pub fn networks(ip: Option<IpAddr>) -> NetworkPrefixes {
     }
 }
 
-/// Chooses the entry that a full table evicts. Each entry is a key, its nested groups (the widest first), and its worth
-/// `I`, such as the time of its last use. Returns the key of the entry with the lowest worth in the largest group;
-/// `None` if there are no entries.
+/// Chooses the entry to evict from a full table: the entry with the lowest priority in the largest group. Each entry
+/// consists of a key, its nested groups (the widest first) and a priority `I`, such as the time of its last use.
+/// Returns the chosen key; `None` if there are no entries.
 pub fn to_evict<K, G: Ord + Copy, I: Ord, const LEVELS: usize>(
     entries: impl IntoIterator<Item = (K, [G; LEVELS], I)>,
 ) -> Option<K> {

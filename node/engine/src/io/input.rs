@@ -38,8 +38,8 @@ impl Now {
         passed_ms <= MAX_GAP_MS && self.lead_ms(before).unsigned_abs() <= MAX_GAP_MS
     }
 
-    /// Whether the machine was suspended since `before`: the wall clock ran on while the monotonic clock stood still. A
-    /// process that merely waits for a slow disk does not count, because both clocks run and its sessions survive.
+    /// Whether the machine was suspended since `before`: the wall clock ran on while the monotonic clock stood still.
+    /// False after a mere wait for a slow disk, during which both clocks run and the node's sessions stay open.
     pub(crate) fn has_slept(self, before: Self) -> bool {
         u64::try_from(self.lead_ms(before)).is_ok_and(|lead_ms| lead_ms > MAX_GAP_MS)
     }
@@ -51,7 +51,7 @@ impl Now {
     }
 }
 
-/// The state that an earlier run of the node saved, besides [`crate::RestoredState`].
+/// The part of a node's saved state that is not in [`crate::RestoredState`].
 #[derive(Debug, Clone, Default)]
 pub struct SavedState {
     /// A seed's records of the nodes of its fleet.

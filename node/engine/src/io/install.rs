@@ -128,7 +128,7 @@ pub enum InstallResponse {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HookContext {
     pub product: Product,
-    /// The version that `current` points at.
+    /// The version of the release that the `current` link points at.
     pub version: Version,
     pub previous: Option<Version>,
 }
@@ -144,8 +144,9 @@ pub struct HookDeferral {
     pub until: Option<UtcTime>,
 }
 
-/// A change that sets or lifts a hold in an install directory, on one version or on all. An operator waits for the
-/// change, so it must not queue behind an unpack. Effects that follow from the change wait until it is saved.
+/// A request to set or lift a hold in an install directory, for one version or for all. An operator is waiting, so the
+/// request must not queue behind the unpacking of a release. Effects that depend on the change are delayed until it is
+/// saved.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HoldChange {
     pub directory: String,

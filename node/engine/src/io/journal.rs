@@ -75,7 +75,7 @@ pub struct AttemptOutcome {
     pub version: Version,
     /// A human-readable description.
     pub text: String,
-    /// The release that runs from now on, and the rollback target; `None` leaves both unchanged.
+    /// The release that runs from now on, and the release to roll back to; `None` leaves both unchanged.
     pub installed: Option<(InstalledRelease, Option<InstalledRelease>)>,
     /// An artifact to quarantine, and the reason.
     pub quarantine: Option<(Digest, String)>,

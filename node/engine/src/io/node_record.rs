@@ -11,19 +11,19 @@ use updraft_protocol::time::UtcTime;
 pub struct NodeRecord {
     pub first_seen: UtcTime,
     pub last_seen: UtcTime,
-    /// The claims of the ticket with which the node enrolled; `None` for a seed.
+    /// The terms of the ticket with which the node enrolled; `None` for a seed.
     pub terms: Option<Terms>,
-    /// Whether `terms` were taken from the node's grant and not from its ticket. This happens when a node reconnects
-    /// after an operator removed it from the list.
+    /// Whether the node's ticket `terms` were taken from its grant and not from the ticket itself. This happens when a
+    /// node reconnects after an operator removed it from the fleet.
     pub is_known_by_grant: bool,
     /// Time since which the node's install results count towards automatic halts; `None` if they do not count yet.
     pub may_vote_since: Option<UtcTime>,
-    /// Whether the seed has already raised an alarm that the node no longer connects.
+    /// Whether the seed has already reported the node as missing, with an alarm that it no longer connects.
     pub is_missed: bool,
     /// The status that the node reported last.
     pub status: NodeStatus,
-    /// The products that the node installs, sorted by name. A seed has a hundred thousand nodes, and nearly all have
-    /// one product: a map would take ten times the memory.
+    /// The products that the node installs, sorted by name. A slice, because a map would take ten times the memory: a
+    /// seed may record a hundred thousand nodes, nearly all with one product.
     pub products: Box<[((Product, Channel), ProductRecord)]>,
 }
 

@@ -8,7 +8,7 @@ use updraft_protocol::patch::Patch;
 use updraft_protocol::release::Release;
 use updraft_protocol::units::bytes;
 
-/// A patch, and the releases that it connects.
+/// A patch, with its base release and the release that it produces.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PatchStep {
     pub patch: Arc<Patch>,

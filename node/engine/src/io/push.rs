@@ -12,7 +12,7 @@ use updraft_protocol::release::Release;
 #[derive(Debug, Clone)]
 pub struct PushedRole {
     pub push: PushRequest,
-    /// The bytes of the signed role metadata. They have the length and the digest that the push request states.
+    /// The contents of the role's signed metadata file. The push request states the length and the digest of this file.
     pub file: Vec<u8>,
     /// The release that this version of the role adds, if any.
     pub release: Option<Arc<Release>>,

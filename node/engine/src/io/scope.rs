@@ -66,8 +66,8 @@ fn scope_v6(ip: Ipv6Addr) -> AddressScope {
     }
 }
 
-/// Whether `address` may be shared with a peer at `remote`. A private address is shared with all peers, because only
-/// the peer can know whether it is at the same site.
+/// Whether `address` may be advertised to the peer at the address `remote`. A private address is advertised to all
+/// peers, because only the receiving peer can tell whether that address is at its own site.
 pub fn is_shared_with(address: &str, remote: &str) -> bool {
     match scope_of(address) {
         AddressScope::Global | AddressScope::Site => true,
@@ -75,7 +75,8 @@ pub fn is_shared_with(address: &str, remote: &str) -> bool {
     }
 }
 
-/// Whether a node with the addresses `own` accepts `address` from a peer at `remote`. A DNS name is never accepted.
+/// Whether an `address` that the peer at `remote` advertised is plausible, that is, likely to be reachable from a node
+/// with the addresses `own`. False for a DNS name.
 pub(crate) fn is_plausible(address: &str, remote: &str, own: &BTreeSet<IpAddr>) -> bool {
     ip_of(address).is_some()
         && match scope_of(address) {

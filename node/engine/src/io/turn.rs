@@ -15,6 +15,7 @@ pub struct TurnRecord {
     /// The machine's labels at the time of its request, which determine its groups.
     pub labels: Labels,
     pub since: UtcTime,
-    /// Whether the seed has already raised an alarm that the machine holds its turn and has not reconnected.
+    /// Whether the seed has already reported the machine as missing, with an alarm that it holds its turn and has not
+    /// reconnected.
     pub is_missed: bool,
 }

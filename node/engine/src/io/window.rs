@@ -7,7 +7,7 @@ use updraft_protocol::text::quote;
 
 use super::{RateCaps, ZoneOffsets};
 
-/// Seconds of a day by the wall clock.
+/// Number of seconds in a day.
 pub(crate) const DAY_S: i64 = 86_400;
 
 /// Seconds that the search for the next opening or closing of a window looks ahead. Windows repeat every week, but a

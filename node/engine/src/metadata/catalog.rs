@@ -212,8 +212,8 @@ impl Catalog {
         self.current.as_ref()
     }
 
-    /// The keys of the `members` role, and whether guests are admitted; `None` if that role is not loaded. After a new
-    /// root, both stay unchanged until a metadata set under that root is complete.
+    /// The keys of the `members` role, and whether guests are admitted; `None` if that role is not loaded. A new root
+    /// takes effect on these values only once its metadata set is complete.
     pub(crate) fn members(&self) -> Option<(Vec<PublicKey>, bool)> {
         let mut sets = self.current.iter().map(|view| &view.trusted).chain(&self.previous);
         let complete = sets.find(|trusted| trusted.role(&RoleName::members()).is_some())?;

@@ -12,12 +12,14 @@ use updraft_protocol::time::UtcTime;
 /// each release, not taken from the build machine's clock, to keep builds reproducible.
 pub const BUILD_DATE_UNIX: i64 = 1_795_305_600;
 
-/// Seconds by which a clock may be behind a signature. Clocks that are synchronised over the network differ by less
-/// than a second; clocks that are set by hand or drift for months differ by minutes.
+/// Maximum number of seconds by which the local clock may be behind the signing time of metadata and still be trusted.
+/// Clocks that are synchronised over the network differ by less than a second; clocks that are set by hand or drift for
+/// months differ by minutes.
 pub const MAX_SKEW_S: i64 = 300;
 
-/// Seconds by which a signing time may be ahead of the local clock and still be remembered. The limit exceeds any time
-/// zone error (14 h), and bounds how long a wrong signing time can affect the node after its head is replaced.
+/// Maximum number of seconds by which a signing time may be ahead of the local clock. The node does not remember a
+/// later signing time, so a wrong one affects it for at most this long after the head is replaced. The limit exceeds
+/// any time zone error (14 h).
 pub const MAX_AHEAD_S: i64 = 86_400;
 
 /// Signing times against which the wall clock is checked.
@@ -103,8 +105,8 @@ impl ClockState {
         self == Self::Trusted
     }
 
-    /// Whether a seed may sign with this clock's time. A head from the far future does not prevent that: a seed whose
-    /// clock once ran ahead must be able to sign a sane time again.
+    /// Whether the clock is reliable enough for a seed to sign. True even if the current head is dated far in the
+    /// future, so that a seed whose clock once ran ahead can sign with the correct time again.
     pub fn may_sign(self) -> bool {
         matches!(self, Self::Trusted | Self::Contradicted { .. })
     }

@@ -22,8 +22,8 @@ use crate::io::{EventKind, LearnedFacts, SecurityFloor};
 /// them.
 pub const MAX_REMEMBERED: usize = 1 << 18;
 
-/// Maximum number of events that one metadata set causes about altered releases, and likewise about lowered security
-/// floors.
+/// Maximum number of events of each kind that one metadata set causes. The kinds are altered releases and lowered
+/// security floors.
 pub(crate) const MAX_EVENTS: usize = 10;
 
 /// The path prefix of the TUF targets that may never change once they are signed.
@@ -52,8 +52,9 @@ pub(crate) struct MemoryDiff {
 }
 
 impl MetadataMemory {
-    /// Whether `target` may be signed at `path`. A known path must keep its entry. A new path is permitted only if no
-    /// release of that version and platform was ever signed, even a retired release.
+    /// Whether `target` may be signed at `path`. If `path` was signed before, `target` must equal the earlier entry. A
+    /// new path is permitted only if no release with the same version and platform was ever signed, including retired
+    /// releases.
     pub fn permits(&self, path: &str, target: &TargetInfo) -> bool {
         match self.targets.get(path) {
             Some(known) => *known == target.entry_digest(),

@@ -97,8 +97,8 @@ pub(crate) struct FileRequest {
 }
 
 impl MetadataRequests {
-    /// Marks a metadata file as wanted, to be requested from the peer `hint` first. A file that only `hint` advertises
-    /// is ignored if that peer has advertised too many.
+    /// Marks a metadata file as wanted, to be requested from the peer `hint` first. An evidence file is ignored if
+    /// `hint` is `None`, or if that peer has already advertised too many evidence files.
     pub(crate) fn add(&mut self, file: MetaFile, hint: Option<&PeerId>) {
         if is_claimed(&file) && !hint.is_some_and(|peer| self.may_claim(peer, &file)) {
             return;
@@ -123,8 +123,8 @@ impl MetadataRequests {
         self.files.remove(file);
     }
 
-    /// Records that `peer` lacks an optional file. The file stays wanted only if another peer that claimed to have it
-    /// is untried or has an open request.
+    /// Stops requesting an optional file from `peer`, which lacks it. The file stays wanted only if another peer that
+    /// claimed to have it has not been tried yet, or has yet to respond.
     pub(crate) fn give_up(&mut self, file: &MetaFile, peer: &PeerId) {
         let Some(want) = self.files.get_mut(file) else { return };
         want.hints.remove(peer);
@@ -156,7 +156,8 @@ impl MetadataRequests {
         })
     }
 
-    /// Handles a disconnect: the peer's requests go to others, and files that only it claimed are forgotten.
+    /// Handles the disconnect of `peer`. Open requests to it are retried with other peers, and files that only `peer`
+    /// claimed to have are no longer wanted.
     pub(crate) fn disconnected(&mut self, peer: &PeerId) {
         self.silent.remove(peer);
         for want in self.files.values_mut() {

@@ -109,8 +109,8 @@ impl StartupSync {
         matches!(self, Self::Waiting(waiting) if waiting.is_restored)
     }
 
-    /// Whether a seed with a restored data directory has passed its deadline without confirmation, so that only a peer
-    /// or the operator can end its wait.
+    /// Whether a seed with a restored data directory has passed its deadline, and no peer has confirmed that its
+    /// metadata is current. The seed then waits until a peer or the operator confirms that.
     pub(crate) fn is_stuck(&self, own: HeadVersions, now_ms: u64) -> bool {
         matches!(self, Self::Waiting(waiting)
             if waiting.is_restored && !waiting.is_confirmed(own) && now_ms >= waiting.deadline_ms)

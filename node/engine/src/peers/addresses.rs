@@ -82,7 +82,7 @@ impl PeerAddresses {
         self.0.insert(address.to_owned(), AddressSource::Ticket);
     }
 
-    /// Adds an address at which the peer was reached, or that it advertised.
+    /// Adds a verified address: one at which the peer was reached, or that the peer itself advertised.
     pub(super) fn add_verified(&mut self, address: &str) {
         let source = self.0.get(address).copied();
         if source == Some(AddressSource::Unverified)
@@ -92,8 +92,8 @@ impl PeerAddresses {
         }
     }
 
-    /// Replaces all addresses except the configured ones with the `addresses` that the peer advertises, plus `at`, the
-    /// address at which it was reached. Returns whether any address is new.
+    /// Replaces all addresses except the configured ones with `own`, which the peer advertises, and `at`, where the
+    /// peer was reached. Returns whether any address is new.
     pub(super) fn set_advertised<'a>(&mut self, own: impl Iterator<Item = &'a String>, at: Option<&'a String>) -> bool {
         let before = std::mem::take(&mut self.0);
         let from_ticket = before.iter().filter(|(_, source)| **source == AddressSource::Ticket);

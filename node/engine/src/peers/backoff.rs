@@ -8,7 +8,8 @@ use updraft_protocol::members::Refusal;
 pub(super) const BASE_BACKOFF_MS: u64 = 1_000;
 /// Longest backoff for urgent dials: to a bootstrap peer, or to any peer while this node has no neighbour.
 pub(super) const URGENT_BACKOFF_MS: u64 = 8_000;
-/// Longest backoff between two dials to a peer. Urgent dials reach it only after they have failed for minutes.
+/// Longest backoff between two dials to a peer. The backoff of urgent dials, such as to a bootstrap peer, grows this
+/// long only after minutes of failures.
 pub(super) const MAX_BACKOFF_MS: u64 = 60_000;
 /// Number of failed urgent dials (some three minutes) after which their backoff grows beyond `URGENT_BACKOFF_MS`.
 /// Frequent dials do not help if a seed is down for a night, and its fleet is large.

@@ -31,8 +31,8 @@ const MAX_REASON_BYTES: usize = 256;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NewBan {
     pub(crate) ban: PeerBan,
-    /// The banned peer that was evicted from the full ban list, if any. The caller must unban that peer: otherwise it
-    /// would be refused for ever, and fill other lists.
+    /// The peer whose ban was evicted because the ban list was full, if any. The caller must unban that peer, or it
+    /// would be refused for ever.
     pub(crate) evicted: Option<PeerId>,
 }
 
@@ -107,7 +107,8 @@ impl BanList {
     }
 }
 
-/// Whether `bytes` prove misbehaviour: `file` was requested by its hash, and they do not match it.
+/// Whether `file` was requested by its hash and the received `bytes` do not match that hash. A mismatch proves that the
+/// sender misbehaves.
 pub(crate) fn is_wrong_file(file: &MetaFile, bytes: &[u8]) -> bool {
     match file {
         MetaFile::Target { sha256, .. } | MetaFile::Manifest { sha256 } | MetaFile::Evidence { sha256 } => {

@@ -27,9 +27,9 @@ impl PeerManager {
         }
     }
 
-    /// Handles the record of `peer` that the neighbour `from` sent in peer exchange. `alone` is true if the message
-    /// named only `peer`, which has then just connected to `from`. If this node has reached `peer` before, the record
-    /// is used only after a dial has failed. A guest's record of a member is ignored.
+    /// Handles the `addresses` of `peer` that the neighbour `from` sent in peer exchange. `alone` is true if the
+    /// message listed no other peer, which means that `peer` has just connected to `from`. Ignores the addresses if a
+    /// guest reports them for a member, or if this node has reached `peer` before and no dial has failed since.
     pub(crate) fn on_exchanged_peer(
         &mut self,
         from: &PeerId,
@@ -76,14 +76,15 @@ impl PeerManager {
         }
     }
 
-    /// Filters `addresses` down to those that this node accepts from a peer at `remote`, according to their scope.
+    /// Returns the `addresses` whose scope (such as private or public) is plausible for a sender at the address
+    /// `remote`.
     pub(super) fn filter_plausible(&self, addresses: &[String], remote: &str) -> Vec<String> {
         addresses.iter().filter(|address| scope::is_plausible(address, remote, &self.own_ips)).cloned().collect()
     }
 
-    /// Ensures a free slot for one more known peer, and returns false if that is impossible. Of the disconnected peers,
-    /// guests and peers that were never reached are evicted first. Among these, the peer with the most failed dials
-    /// goes, then the peer seen longest ago.
+    /// Ensures a slot for one more known peer, by evicting a disconnected peer if needed. Returns false if none can be
+    /// evicted. Guests and never-reached peers are evicted first; ties go to the most failed dials, then to the peer
+    /// seen longest ago.
     pub(super) fn ensure_slot(&mut self) -> bool {
         if self.known.len() < MAX_KNOWN {
             return true;
@@ -129,10 +130,10 @@ impl PeerManager {
         }
     }
 
-    /// Handles the addresses that a neighbour at `remote` advertises for itself. They replace all addresses reported
-    /// for it before. Only private addresses and addresses with the IP address of `remote` count as verified, because
-    /// any other may belong to a third party. All addresses of a bootstrap peer are trusted, because it may have a new
-    /// DNS name.
+    /// Replaces the known addresses of a neighbour with the `addresses` that it advertises. `remote` is the address of
+    /// its connection. Addresses count as verified only if they are private or have the IP address of `remote`, because
+    /// others may belong to a third party. For a bootstrap peer all count as verified, because it may have a new DNS
+    /// name.
     pub(crate) fn on_identify(&mut self, peer: &PeerId, addresses: &[String], remote: &str) {
         let is_bootstrap = self.is_bootstrap(peer);
         let is_plausible = |address: &&String| {
@@ -164,8 +165,8 @@ impl PeerManager {
         }
     }
 
-    /// Handles a dial at which `found` responded instead of `expected`. It may be the same machine with a new key, such
-    /// as a seed that was restored from a backup, so it is dialled under its own id.
+    /// Handles a dial at which the peer `found` responded instead of `expected`, by dialling `found` under its own id.
+    /// `found` may be the same machine with a new key, such as a seed that was restored from a backup.
     pub(crate) fn on_wrong_peer(&mut self, expected: &PeerId, found: &PeerId, address: &str) {
         let is_bootstrap = self.is_bootstrap(expected);
         self.update_addresses(found, |known, _| {

@@ -47,8 +47,8 @@ pub struct HolePunchCounts {
     pub connected: u64,
     /// Number of hole punches in which both peers dialled, but did not reach each other.
     pub failed: u64,
-    /// Number of hole punches for which no rendezvous peer responded, because it has no session with the wanted peer or
-    /// does not know the message.
+    /// Number of hole punches that no rendezvous peer responded to. A rendezvous peer stays silent if it is not
+    /// connected to the target peer, or does not support the request.
     pub unanswered: u64,
 }
 
@@ -96,7 +96,8 @@ impl HolePunches {
         self.pending.remove(peer);
     }
 
-    /// Forgets the remote IP addresses, because this node has moved to another network.
+    /// Forgets the peers' public IP addresses in all pending hole punches. Called when this node moves to another
+    /// network.
     pub(super) fn forget_remote_ips(&mut self) {
         self.pending.values_mut().for_each(|punch| punch.remote_ip = None);
     }

@@ -62,7 +62,7 @@ impl PeerManager {
         }
     }
 
-    /// Handles the router's response to the request for a port mapping.
+    /// Records the router's response to a port mapping request: the external address, or the reason for the failure.
     pub(crate) fn set_port_mapping(&mut self, mapping: Result<String, String>, effects: &mut Vec<Effect>) {
         let mapping = mapping.and_then(|address| match scope_of(&address) {
             AddressScope::Global => Ok(address),
@@ -97,9 +97,9 @@ impl PeerManager {
         self.degree.rescan();
     }
 
-    /// The external address of the router's port mapping, or the reason why it is unusable. `None` if no mapping was
-    /// requested. The router's claim is trusted until a peer of another network connects, because a seed's first ticket
-    /// needs the address.
+    /// The external address of the router's port mapping, or the reason why the mapping is unusable; `None` if none was
+    /// requested. The address is trusted unconfirmed until a peer from another network connects, because a seed needs
+    /// it for its first ticket.
     pub(crate) fn port_mapping(&self) -> Option<Result<&str, &str>> {
         let sees_public = |session: &PeerSession| {
             session.observed_ip.is_some_and(|ip| ip.is_ipv4() && scope_of_ip(ip) == AddressScope::Global)

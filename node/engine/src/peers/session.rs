@@ -58,7 +58,7 @@ pub struct PeerSession {
     pub(crate) head_limit: TokenBucket,
     /// Rate limit for the peer's metadata requests.
     pub(crate) request_limit: TokenBucket,
-    /// Rate limit for the peer records that the peer sends.
+    /// Rate limit for the records that this peer sends in peer exchange.
     pub(super) record_limit: TokenBucket,
     /// Rate limit for revocations from the peer that this node has to drop unverified.
     pub(crate) revocations: TokenBucket,

@@ -264,7 +264,7 @@ impl MetadataDraft {
         self.edit(&RoleName::members(), ONLINE_DAYS).admits_guests = admits;
     }
 
-    /// Adopts the next version of a role that was signed elsewhere, byte for byte.
+    /// Adds the next version of a role's metadata, already signed elsewhere, to the draft without changing its bytes.
     pub fn adopt_role(&mut self, role: &Verified<Targets>) {
         self.adopted.insert(role.role_name().clone(), role.clone());
     }

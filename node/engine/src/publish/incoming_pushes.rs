@@ -78,7 +78,8 @@ pub(crate) struct IncomingPushes {
     actions: Vec<PushAction>,
 }
 
-/// A function that returns the verified bytes of an artifact in the store, and whether the artifact is complete.
+/// A function that returns an artifact's progress in the store: the number of verified bytes, and whether it is
+/// complete.
 pub(crate) type ProgressFn<'a> = &'a dyn Fn(&Digest) -> (u64, bool);
 
 impl IncomingPushes {
@@ -121,8 +122,8 @@ impl IncomingPushes {
         self.pending.iter().any(|pending| pending.peer == *peer)
     }
 
-    /// The new release of a verified push that only queries which base releases to make patches from; `None` for any
-    /// other push. Only publishers may learn which releases the fleet runs.
+    /// The release for which `peer` queries the base releases to make patches from; `None` if `push` is not a verified
+    /// query. Verification is required because the response reveals which releases the fleet runs.
     pub(crate) fn queried_release(&self, peer: &PeerId, push: &PushRequest) -> Option<&Release> {
         let is_query = |pending: &&PendingPush| {
             pending.stage == IncomingStage::Querying && pending.peer == *peer && pending.push == *push
@@ -319,7 +320,8 @@ impl IncomingPushes {
         self.actions.push(PushAction::Effect(Effect::Push(admit)));
     }
 
-    /// Handles the result of [`PushEffect::Admit`].
+    /// Handles the result of [`PushEffect::Admit`] for the push `number`: refuses the push on an error, and otherwise
+    /// starts to download its files, or to sign it if they are complete.
     pub(crate) fn on_admitted(&mut self, number: u64, result: Result<(), String>, progress: ProgressFn<'_>, now: Now) {
         let Some(index) = self
             .pending
@@ -363,7 +365,7 @@ impl IncomingPushes {
         }
     }
 
-    /// Handles the result of [`PushEffect::Sign`].
+    /// Handles the result of signing the push `number` ([`PushEffect::Sign`]).
     pub(crate) fn on_signed(&mut self, number: u64, outcome: SignOutcome, now: Now) {
         let Some(index) = self.pending.iter().position(|pending| pending.number == number) else { return };
         match outcome {

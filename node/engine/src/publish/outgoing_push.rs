@@ -125,8 +125,8 @@ impl OutgoingPush {
         false
     }
 
-    /// The bytes of the pushed role metadata, if `name` and `version` match it and `peer` is a seed that it was pushed
-    /// to.
+    /// Returns the pushed role metadata file, to be served to `peer`. `None` unless `name` and `version` identify that
+    /// file and `peer` is a seed that received the push.
     pub(crate) fn role_file_for(&self, peer: &PeerId, name: &str, version: u64) -> Option<&[u8]> {
         let push = &self.pushed.push;
         let is_pushed = push.role.as_str() == name && push.version == version && self.polls.contains_key(peer);

@@ -52,9 +52,9 @@ pub fn patch_bases(
     bases.into_iter().take(limit).map(|(_, release)| release.clone()).collect()
 }
 
-/// The patches that stay listed while channels offer `versions`, each as the digests of its base and its result. A
-/// patch stays if it leads to an offered release, or to the base of such a patch. Every node reads the list, so all
-/// other patches are dropped.
+/// Returns the patches that are still needed, each as the digests of its base and its result. A patch is needed if it
+/// leads to one of the `versions` that channels offer, or to the base of such a patch. Other patches are dropped from
+/// the metadata, because every node reads it.
 pub fn needed_patches<'a>(
     view: &CatalogView,
     versions: &BTreeSet<&Version>,

@@ -60,7 +60,8 @@ impl From<String> for RuleError {
 }
 
 impl RuleError {
-    /// Whether this proves that the sender is at fault: an honest node never pushes such a file.
+    /// Whether this error proves that the sender misbehaves: the pushed file differs from the request, is wrongly
+    /// signed, is malformed or is too large.
     pub(crate) fn is_fault(&self) -> bool {
         matches!(
             self,
@@ -125,7 +126,8 @@ pub fn check_version(view: &CatalogView, id: &ReleaseId, channel: &Channel) -> R
     }
 }
 
-/// Checks that an existing release may be published again.
+/// Checks that `channel` offers the already published release `id` or a later version, so that publishing the release
+/// again is allowed.
 ///
 /// # Errors
 ///
@@ -268,10 +270,9 @@ pub fn validate(push: &PushRequest, data: &[u8], view: &CatalogView, now: UtcTim
     Ok(ValidatedPush { file, release: Some(Arc::new(release)), patches, retired })
 }
 
-/// Checks a push against the publisher's ticket. Refuses a release of a product that the ticket does not permit,
-/// because its files would never arrive. Also refuses a file that belongs only to products outside the ticket: a
-/// publisher that knows just its hash could otherwise add the file to its own product, and then download it from this
-/// seed.
+/// Checks that a push stays within the products that the publisher's ticket permits. A release of another product is
+/// refused, because its files would never arrive. A file that belongs only to other products is refused too: otherwise
+/// a publisher could add it to its own product by hash, and then download it from this seed.
 pub(crate) fn check_files(validated: &ValidatedPush, terms: &Terms, view: &CatalogView) -> Result<(), RuleError> {
     let Some(release) = &validated.release else { return Ok(()) };
     if !terms.covers(&release.id.product) {

@@ -17,7 +17,8 @@ use crate::metadata::catalog::CatalogView;
 /// The number of newest versions of a product that stay listed by default.
 pub const KEPT_VERSIONS: u32 = 20;
 
-/// Versions of `product` that nodes need, now and once a channel points to the `new` release.
+/// The versions of `product` that must stay listed: those that a channel points to, and the intermediate versions
+/// needed to update to them. `new` adds a release that a channel is about to point to.
 pub fn needed(view: &CatalogView, product: &Product, new: Option<(&Release, &Channel)>) -> BTreeSet<Version> {
     let listed: Vec<&Release> = listed(view, product, new);
     let channels = || view.channels_of(product);

@@ -104,7 +104,8 @@ impl PieceScheduler {
         }
     }
 
-    /// Marks a neighbour as a guest. Guest identities are free, so all guests together get one share of the uplink.
+    /// Marks a neighbour as a guest. All guests together get one share of the uplink, because anyone can create many
+    /// guest identities.
     pub fn add_guest(&mut self, peer: &PeerId) {
         if self.links.contains_key(peer) {
             self.uploads.add_guest(peer);
@@ -129,7 +130,7 @@ impl PieceScheduler {
         self.budget_percent = percent;
     }
 
-    /// The bytes of an artifact's verified pieces that each peer has sent.
+    /// The number of verified bytes of `artifact` that came from each peer.
     pub fn sources(&self, artifact: &Digest) -> BTreeMap<PeerId, u64> {
         self.transfers.get(artifact).map(|transfer| transfer.bytes.sources.clone()).unwrap_or_default()
     }

@@ -17,7 +17,8 @@ enum TrafficDirection {
     Down,
 }
 
-/// The rate limit that is in effect for uploads or for downloads, with its cause and its end.
+/// The rate limit in effect for uploads or for downloads, with the setting that causes it and the time at which it
+/// ends.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct EffectiveLimit {
     /// The limit. 0 pauses the traffic, and `None` means no limit.
@@ -40,8 +41,8 @@ pub struct EffectiveLimits {
 pub struct HttpLimit {
     /// The cap for all clients together. `None`: no limit; 0: paused.
     pub bytes_per_second: Option<u64>,
-    /// This node's IP addresses: clients in the same local networks are exempt from the limit. `None` if no client is
-    /// exempt.
+    /// This node's IP addresses. A client in the same local network as one of them is exempt from the rate limit.
+    /// `None` if no client is exempt.
     pub exempt_lans: Option<BTreeSet<IpAddr>>,
 }
 

@@ -56,9 +56,9 @@ pub(crate) struct PatchPlanner {
 }
 
 impl PatchPlanner {
-    /// Chooses the patch by which `release` is fetched; later calls keep the choice. Returns `None` if the release's
-    /// artifact is stored or is fetched in full. `installed` is the artifact of the installed release, which may be
-    /// `release` itself.
+    /// Chooses the patch to download instead of the full artifact of `release`; later calls keep the choice. Returns
+    /// `None` if the artifact is already stored, is deferred, or must be downloaded in full. `installed` is the
+    /// artifact of the installed release, which may be `release` itself.
     pub(crate) fn choose(
         &mut self,
         release: &Release,
@@ -94,8 +94,8 @@ impl PatchPlanner {
         self.active(&release.artifact)
     }
 
-    /// Like [`Self::choose`], for a release that is being pushed: it is not listed yet, and `patches` are pushed with
-    /// it.
+    /// Chooses the smallest usable patch for a release that is being pushed, and so is not yet listed in the metadata.
+    /// `patches` are the patches that are pushed with the release.
     pub(crate) fn choose_pushed(
         &mut self,
         release: &Arc<Release>,
@@ -115,7 +115,7 @@ impl PatchPlanner {
         self.chosen.insert(release.artifact, (step, PatchState::Fetching { received: 0, since_ms: now_ms }));
     }
 
-    /// The reason why an artifact was fetched in full, though there was an older release.
+    /// The reason why `artifact` was downloaded in full, instead of being patched from an older release.
     pub(crate) fn full_fetch_reason(&self, artifact: &Digest) -> Option<&str> {
         self.full_reasons.get(artifact).map(String::as_str)
     }
@@ -158,7 +158,7 @@ impl PatchPlanner {
         step_to(&release.artifact, &routes, view, MAX_CHAIN)
     }
 
-    /// The patch that is fetched or applied instead of fetching `artifact`.
+    /// The patch that is being downloaded or applied to build `artifact`, if any.
     pub(crate) fn active(&self, artifact: &Digest) -> Option<&PatchStep> {
         self.chosen.get(artifact).filter(|(_, state)| state.is_active()).map(|(step, _)| step)
     }
@@ -173,12 +173,14 @@ impl PatchPlanner {
         self.chosen.get(artifact).filter(|(_, state)| *state == PatchState::Applied).map(|(step, _)| step)
     }
 
-    /// The patch by which the release of `artifact` was fetched, or is being fetched.
+    /// The patch that was chosen to build `artifact`, whether finished or not. `None` if no patch was chosen, or the
+    /// patch failed.
     pub(crate) fn used(&self, artifact: &Digest) -> Option<&PatchStep> {
         self.chosen.get(artifact).filter(|(_, state)| *state != PatchState::Failed).map(|(step, _)| step)
     }
 
-    /// Defers an artifact that only other nodes need, because the disk lacks free space.
+    /// Postpones building `artifact` from a patch, because the disk lacks free space. Used for artifacts that only
+    /// other nodes need.
     pub(crate) fn defer(&mut self, artifact: &Digest, now_ms: u64) {
         if let Some((_, state)) = self.chosen.get_mut(artifact) {
             *state = PatchState::Deferred { until_ms: now_ms.saturating_add(NO_SPACE_RETRY_MS) };
@@ -189,7 +191,8 @@ impl PatchPlanner {
         matches!(self.chosen.get(artifact), Some((_, PatchState::Deferred { until_ms })) if now_ms < *until_ms)
     }
 
-    /// Whether an active patch applies to `artifact`, which an earlier patch of the chain must build first.
+    /// Whether `artifact` is an intermediate result in a chain of patches: one patch builds it, and an active patch
+    /// needs it as its base.
     pub(crate) fn is_base(&self, artifact: &Digest) -> bool {
         let needs = |step: &PatchStep| step.before.as_ref().is_some_and(|before| before.to.artifact == *artifact);
         self.chosen.values().any(|(step, state)| state.is_active() && needs(step))
@@ -245,8 +248,8 @@ impl PatchPlanner {
         Some(failed)
     }
 
-    /// Returns the artifacts whose patch download has stalled. `is_idle` is true while nothing can arrive; such time
-    /// does not count.
+    /// Returns the artifacts whose patch download has stalled. `is_idle` is true while no data can arrive, and restarts
+    /// the stall timers.
     pub(crate) fn stalled(&mut self, fetch: &PieceScheduler, is_idle: bool, now_ms: u64) -> Vec<Digest> {
         let mut stalled = Vec::new();
         for (artifact, (step, state)) in &mut self.chosen {

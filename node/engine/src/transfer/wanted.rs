@@ -88,25 +88,26 @@ impl WantedArtifacts {
         self.manifests.insert(*manifest.artifact(), manifest.clone());
     }
 
-    /// Records that the store is to open an artifact. Returns false if it is already doing so.
+    /// Records a request to the store to open the artifact of `manifest`. Returns false if such a request is already
+    /// pending.
     pub(crate) fn open(&mut self, manifest: &Arc<Manifest>) -> bool {
         self.add_manifest(manifest);
         self.set_stage(manifest.artifact(), DownloadStage::Opening);
         self.opening.insert(*manifest.artifact())
     }
 
-    /// Records the store's response to opening an artifact.
+    /// Records that the store has responded to the request to open `artifact`.
     pub(crate) fn on_opened(&mut self, artifact: &Digest) {
         self.opening.remove(artifact);
     }
 
-    /// Whether the store's response to opening an artifact is pending.
+    /// Whether the store has yet to respond to a request to open `artifact`.
     pub(crate) fn is_opening(&self, artifact: &Digest) -> bool {
         self.opening.contains(artifact)
     }
 
-    /// Marks `download` as wanted, and returns the next action. `held` is true if this node has all its pieces, and
-    /// `known` if the piece scheduler has a transfer for it.
+    /// Marks `download` as wanted, and returns the next action. `held` is true if this node has all pieces of the
+    /// download. `known` is true if the piece scheduler has a transfer for the download.
     pub(crate) fn want(&mut self, download: &DownloadTarget, held: bool, known: bool, now_ms: u64) -> DownloadAction {
         let entry = self
             .map
@@ -158,7 +159,7 @@ impl WantedArtifacts {
         self.set_stage(artifact, DownloadStage::Refused { reason, retry_at_ms: now_ms + RETRY_MS });
     }
 
-    /// Removes artifacts that are no longer wanted, and returns them.
+    /// Keeps only the artifacts for which `wanted` is true. Returns the removed ones.
     pub(crate) fn retain(&mut self, wanted: impl Fn(&Digest) -> bool) -> Vec<DownloadTarget> {
         let unwanted = self.map.iter().filter(|(artifact, _)| !wanted(artifact));
         let gone: Vec<DownloadTarget> = unwanted.map(|(_, entry)| entry.download.clone()).collect();

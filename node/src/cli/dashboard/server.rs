@@ -42,7 +42,8 @@ pub(super) struct DashboardState {
     pub(super) data_dir: PathBuf,
     /// Whether the dashboard may pause, resume and roll back channels.
     pub(super) may_change: bool,
-    /// Recent responses of the node, by request target. The lock also makes viewers' queries run one at a time.
+    /// The node's recent responses, as (request target, time, response). The mutex also makes the dashboard send one
+    /// query to the node at a time.
     pub(super) cache: Mutex<Vec<(String, Instant, Value)>>,
 }
 

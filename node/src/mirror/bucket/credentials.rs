@@ -14,8 +14,8 @@ const MAX_FILE_BYTES: u64 = 64 * 1024;
 
 const HINT: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
 
-/// Finds the credentials. Called for each request: temporary credentials last only an hour, and other programs renew
-/// them.
+/// Finds the bucket's credentials. Called anew for each request, because temporary credentials last only an hour and
+/// other programs renew them.
 pub(super) fn find(data_dir: &Path) -> Result<Credentials, String> {
     if let Some(found) = Credentials::from_env() {
         return Ok(found);

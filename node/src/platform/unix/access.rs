@@ -17,8 +17,8 @@ pub(crate) use crate::platform::common::is_disk_full;
 /// Timeout for the first byte from a pipe: a command may have to fetch a key from a server.
 const PIPE_TIMEOUT: Timespec = Timespec { tv_sec: 60, tv_nsec: 0 };
 
-/// Opens a file whose path a user gave: a regular file, or a pipe such as a shell's `<(command)`. Fails if nothing is
-/// written to the pipe within a minute.
+/// Opens a file that the user named by its path. Accepts a regular file, or a pipe such as a shell's `<(command)`. For
+/// a pipe, fails if no data arrives within a minute.
 pub(crate) fn open_named(path: &Path) -> io::Result<File> {
     let file = open_nonblocking(path)?;
     let kind = file.metadata()?.file_type();
@@ -61,7 +61,8 @@ fn owner(data_dir: &Path) -> Option<(Uid, Gid)> {
     Some((Uid::from_raw(found.uid()), Gid::from_raw(found.gid())))
 }
 
-/// Returns the name of the user who owns a node's files, if this process runs as root and that user is not root.
+/// Returns the name of the user who owns the node's files in `data_dir`. `None` unless this process runs as root and
+/// the owner is another user.
 pub(crate) fn other_owner(data_dir: &Path) -> Option<String> {
     let (user, _) = owner(data_dir).filter(|(user, _)| is_root() && !user.is_root())?;
     Some(user_name(user.as_raw()))
@@ -73,7 +74,7 @@ pub(crate) fn give_to_owner(path: &Path, data_dir: &Path) -> io::Result<()> {
     chown(path, Some(user.as_raw()), Some(group.as_raw()))
 }
 
-/// Gives this thread, and those that it starts, the rights of the user that owns the node's directory.
+/// Switches this thread, and the threads that it starts later, to the user who owns `data_dir`.
 ///
 /// Only root can switch users; for every other user the call changes nothing. Without the switch, files that a command
 /// creates as root would belong to root, and a node that runs as another user could not read them. Returns the user's
@@ -163,8 +164,8 @@ pub(crate) fn is_noexec(path: &Path) -> bool {
     statvfs(path).is_ok_and(|found| system::has_noexec_flag(found.f_flag))
 }
 
-/// Formats an I/O error on `path`, and adds the cause and a remedy if they lie in permissions or the file system. All
-/// messages about files use this function.
+/// Formats an I/O error on `path` for people. If permissions or the file system caused the error, adds an explanation
+/// and a remedy. All messages about files use this function.
 pub(crate) fn explain(path: &Path, error: &io::Error) -> String {
     let why = match errno(error) {
         Some(Errno::ACCESS) => explain_denial(path),

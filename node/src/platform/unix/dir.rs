@@ -56,7 +56,7 @@ impl Dir {
         Ok(Self { path: path.to_owned(), file: fs::open(path, flags, Mode::empty())?.into(), enters_mounts: false })
     }
 
-    /// Returns this directory with paths allowed to cross the mount points below it.
+    /// Returns this handle, changed so that paths opened through it may cross mount points.
     #[must_use]
     pub(crate) fn entering_mounts(self) -> Self {
         Self { enters_mounts: true, ..self }
@@ -140,9 +140,9 @@ impl Dir {
         Ok(())
     }
 
-    /// Moves the entry at `path` like [`Self::rename`], and leaves a symbolic link to `target` in its place. If `new`
-    /// does not exist, the link is created there and atomically exchanged with the entry, so that `path` always exists.
-    /// Not every file system supports that exchange.
+    /// Moves the entry at `path` like [`Self::rename`], and leaves a symbolic link to `target` at `path`. The two steps
+    /// are one atomic exchange if `new` does not exist yet and the file system supports it. Otherwise `path` is briefly
+    /// missing.
     pub(crate) fn replace_by_link(&self, path: &[u8], to: &Self, new: &[u8], target: &[u8]) -> io::Result<()> {
         match to.symlink(target, new) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}

@@ -40,7 +40,7 @@ impl From<FileType> for FileKind {
 }
 
 impl FileStat {
-    /// The status of the entry at `path`. Follows no link at its end.
+    /// Returns the status of the entry at `path`. If that entry is a symbolic link, the link is not followed.
     pub(crate) fn at(path: &Path) -> io::Result<Self> {
         Ok(Self::from(&lstat(path)?))
     }
@@ -101,13 +101,13 @@ pub(crate) fn set_mode(file: &File, mode: u32) -> io::Result<()> {
     file.set_permissions(Permissions::from_mode(mode))
 }
 
-/// Gives a copy the user and the group of its original, if this process may do that.
+/// Gives the file `to` the owner and the group of the file `from`, if this process is permitted to.
 pub(crate) fn copy_owner(from: &File, to: &File) {
     use std::os::unix::fs::{MetadataExt as _, fchown};
     let _ = from.metadata().and_then(|old| fchown(to, Some(old.uid()), Some(old.gid())));
 }
 
-/// The creation time of a file, if its file system records it.
+/// The creation time (birth time) of a file. `None` if the file system does not record it.
 pub(crate) fn birth_time(path: &Path) -> Option<SystemTime> {
     fs::metadata(path).ok()?.created().ok()
 }
@@ -122,8 +122,8 @@ pub(super) fn modified_at(seconds: i64) -> Timestamps {
     Timestamps { last_access, last_modification: Timespec { tv_sec: seconds, tv_nsec: 0 } }
 }
 
-/// Ignores the error from setting a file's times on a file system that does not support that. A program runs without
-/// the times.
+/// Turns the result of setting a file's times into success if the file system does not support the operation. An
+/// installed program works without correct file times.
 pub(super) fn ignore_unsupported(set: Result<(), Errno>) -> Result<(), Errno> {
     match set {
         Err(Errno::PERM | Errno::NOTSUP | Errno::NOSYS | Errno::INVAL) => Ok(()),

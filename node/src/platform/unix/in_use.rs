@@ -32,8 +32,9 @@ const TICKS_PER_SECOND: u64 = 100;
 /// Number of fields in `/proc/PID/stat` between the process's name and its start time.
 const FIELDS_BEFORE_START: usize = 19;
 
-/// Finds the entries of `directory` that a process uses. Returns their names, each with the id of one such process.
-/// After an error, any entry may be in use. `current` is the link through which programs are started.
+/// Finds the entries of `directory` that running processes use. Maps each entry's name to the id of one such process.
+/// On an error, the caller must assume that every entry is in use. `current` is the link through which programs are
+/// started.
 pub(crate) fn in_use(directory: &Path, current: &Path) -> io::Result<BTreeMap<String, u32>> {
     in_use_by(Path::new(PROC), directory, current)
 }
@@ -129,8 +130,7 @@ pub(super) fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Returns the name of the direct entry of `directory` that is `path` or contains it. `None` if `path` is outside
-/// `directory`.
+/// Returns the first component of `path` below `directory`. `None` if `path` is outside `directory`.
 pub(super) fn entry_of(directory: &Path, path: &Path) -> Option<String> {
     let name = path.strip_prefix(directory).ok()?.components().next()?;
     let name = name.as_os_str().to_str()?;

@@ -21,7 +21,8 @@ pub(super) const SEND: SendFlags = SendFlags::NOSIGNAL;
 /// Flag for `recvmsg`: child processes do not inherit the received descriptors.
 pub(super) const RECEIVE: RecvFlags = RecvFlags::CMSG_CLOEXEC;
 
-/// Opens `path` below `root` in one go: a link, a mount or `..` in it is an error.
+/// Opens `path` below `root` with a single system call. Fails if the path contains a symbolic link, a mount point or
+/// `..`.
 pub(super) fn open_beneath(root: BorrowedFd<'_>, path: &[u8], flags: OFlags, mode: Mode) -> Result<OwnedFd, Errno> {
     let resolve =
         ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_MAGICLINKS | ResolveFlags::NO_XDEV;
@@ -56,7 +57,7 @@ pub(super) fn read_cached(file: &File, buffer: &mut [u8], offset: u64) -> Result
     preadv2(file, &mut [IoSliceMut::new(buffer)], offset, ReadWriteFlags::NOWAIT)
 }
 
-/// Gives this thread, and those that it starts, the rights of a user.
+/// Switches this thread, and the threads that it starts later, to `user` and `group`.
 pub(super) fn become_user(user: Uid, group: Gid) -> Result<(), Errno> {
     set_thread_groups(&[group])
         .and_then(|()| set_thread_res_gid(group, group, group))

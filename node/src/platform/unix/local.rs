@@ -107,7 +107,7 @@ impl ControlListener {
 /// Binds the control socket of the node in `data_dir` with mode 0600. Replaces the socket of a node that was killed.
 /// The caller holds the lock of the data directory, so an existing socket cannot belong to a running node.
 ///
-/// Binding needs no more disk space than removing the old socket frees, so the node starts even on a full disk.
+/// The node can start even on a full disk, because the new socket reuses the space that the old one frees.
 pub(crate) fn bind(data_dir: &Path) -> io::Result<UnixListener> {
     let path = socket_path(data_dir);
     match std::fs::symlink_metadata(&path) {

@@ -24,7 +24,7 @@ fn persistent_id(file: &Path) -> Option<String> {
 }
 
 /// Returns the memory in bytes that this process can still allocate, within the limits of the machine and of its
-/// control groups. The system kills a process that takes more, and this process may be the seed.
+/// cgroups. Allocating more gets the process killed, which could take down the seed.
 pub(crate) fn free_memory() -> Option<u64> {
     let stats = fs::read_to_string("/proc/meminfo").ok()?;
     let free = stats.lines().find_map(|line| line.strip_prefix("MemAvailable:")?.strip_suffix("kB"))?;
@@ -71,8 +71,8 @@ fn free_in_group(group: &Path, [limit, used, prefix]: [&str; 3]) -> Option<u64> 
 /// The data directory of the packaged service.
 const SERVICE_DATA_DIR: &str = "/var/lib/updraft";
 
-/// Returns a hint to use `sudo`, for a user whose own `data_dir` has no node while the system service has a data
-/// directory. `None` in other cases.
+/// Returns a hint to use `sudo` if the user's `data_dir` holds no node but the system service's data directory exists.
+/// Returns `None` otherwise.
 pub(crate) fn sudo_hint(data_dir: &Path) -> Option<String> {
     let is_own = !access::is_root() && self::data_dir().as_deref() == Some(data_dir);
     (is_own && Path::new(SERVICE_DATA_DIR).exists())

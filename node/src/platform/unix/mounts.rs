@@ -41,9 +41,9 @@ impl DiskLocation {
         Self { device: mount.device.clone(), path }
     }
 
-    /// Finds this directory in `list`, the mount table of another process. Returns the paths at which that process sees
-    /// the whole directory, and the relative paths of the subdirectories that are mounted separately, as in a container
-    /// that mounts one release.
+    /// Finds where another process sees this directory, given its mount table `list`. Returns two lists: the paths that
+    /// show the whole directory, and the relative paths of subdirectories that are mounted on their own (a container
+    /// may mount just one release).
     pub(super) fn seen_in(&self, list: &[u8]) -> (Vec<PathBuf>, Vec<PathBuf>) {
         let (mut points, mut parts) = (Vec::new(), Vec::new());
         for mount in parse(list).into_iter().filter(|mount| mount.device == self.device) {
@@ -93,7 +93,7 @@ pub(crate) fn share_disk(one: &Path, other: &Path) -> bool {
     matches!([one, other].map(DiskLocation::of), [Ok(one), Ok(other)] if one.device == other.device)
 }
 
-/// Every mount point that this process sees. An error means that they are unknown.
+/// Lists every mount point that this process sees. Fails if the mount table cannot be read.
 pub(crate) fn all() -> io::Result<Vec<PathBuf>> {
     Ok(parse(&fs::read(MOUNTINFO)?).into_iter().map(|mount| mount.point).collect())
 }

@@ -102,7 +102,7 @@ pub(crate) fn router() -> Option<Ipv4Addr> {
     NetworkTables::read().router()
 }
 
-/// Advice for a port that could not be bound, if the port is the reason.
+/// Returns advice for the operator after binding `port` failed. `None` unless the port is in use or needs root.
 pub(crate) fn port_advice(port: &str, error: ErrorKind) -> Option<String> {
     match error {
         ErrorKind::AddrInUse => Some(format!(

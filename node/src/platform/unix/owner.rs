@@ -38,7 +38,8 @@ pub struct UnsafeDirectory {
     command: String,
 }
 
-/// Finds a component of `path` that another user owns or may write in. Checks only if this process is root.
+/// Finds a directory on `path` that another user owns or may write in. Always returns `None` unless this process runs
+/// as root.
 pub(crate) fn find_unsafe_dir(path: &Path) -> io::Result<Option<UnsafeDirectory>> {
     if is_root() { TrustedOwners::system().find_unsafe(path) } else { Ok(None) }
 }

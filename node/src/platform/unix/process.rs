@@ -17,7 +17,7 @@ pub(crate) fn resolve_program(_: &Path, program: &str) -> PathBuf {
     program.into()
 }
 
-/// Base of a shell's exit code after a signal ended its command: the code is this value plus the signal's number.
+/// A shell exits with this value plus the signal's number when a signal has ended its command.
 pub(super) const SHELL_SIGNAL_BASE: i32 = 128;
 
 /// A process group: a child process and its descendants, which are killed when this value is dropped.
@@ -69,7 +69,7 @@ pub(crate) fn was_terminated(status: ExitStatus) -> bool {
     })
 }
 
-/// Describes an exit status, as the end of a sentence.
+/// Describes an exit status in a phrase such as "ended with status 1".
 pub(crate) fn describe_exit(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("ended with status {code}"),

@@ -14,8 +14,7 @@ use tokio::time::Instant;
 use super::system::abstract_address;
 use crate::platform::command::{CommandOutcome, CommandSpec, run};
 
-/// Base directory of the products that are assigned to this machine. `APP_DIRECTORY` and `APP_SERVICE` are the patterns
-/// for each product's install directory and packaged service.
+/// The directory under which products that are assigned to this machine are installed.
 pub(crate) const APPS: &str = "/opt/apps";
 pub(crate) const APP_DIRECTORY: &str = "/opt/apps/{product}";
 pub(crate) const APP_SERVICE: Option<&str> = Some("updraft-app@{product}.service");
@@ -40,9 +39,9 @@ async fn systemctl(arguments: &[&str], directory: &Path, timeout: Duration) -> C
     run(&CommandSpec { command: &command, directory, variables: &[], timeout }).await
 }
 
-/// Restarts a unit and waits until systemd's job has finished. If this process runs in that unit, it only requests the
-/// restart: systemd then ends this process and its `systemctl`, and completes the restart by itself. Returns within
-/// `timeout`, plus the seconds that it takes to kill a hung `systemctl`; the caller gives up soon after that.
+/// Restarts a systemd unit and waits for the result, for at most `timeout` plus a few seconds to kill a hung
+/// `systemctl`. The caller gives up soon after that time. If this process runs in `unit`, the restart is only
+/// requested: systemd ends this process and completes the restart by itself.
 pub(crate) async fn restart(unit: &str, directory: &Path, timeout: Duration) -> CommandOutcome {
     let deadline = Instant::now() + timeout;
     let remaining = || deadline.saturating_duration_since(Instant::now()).max(MIN_TIMEOUT);
@@ -138,8 +137,8 @@ pub(crate) fn make_data_dir(_: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Enables a unit at boot, and starts or restarts it now. The error advises what to do after changing the file
-/// `configuration`.
+/// Enables a systemd unit at boot, and starts or restarts it now. The error tells the operator to correct the file
+/// `configuration` and restart the unit.
 pub(crate) fn enable(unit: &str, configuration: &Path) -> Result<(), String> {
     let systemctl =
         |arguments: &[&str]| Command::new("systemctl").args(arguments).status().is_ok_and(|status| status.success());

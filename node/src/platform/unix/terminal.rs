@@ -4,8 +4,7 @@ use std::io;
 
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 
-/// Whether the terminal supports colours. Always true on Unix, where a terminal without colours is recognised by `TERM`
-/// instead.
+/// Whether the terminal supports colours. Always true on Unix, where the `TERM` variable is checked separately.
 pub(crate) fn has_colors() -> bool {
     true
 }

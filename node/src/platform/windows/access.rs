@@ -9,7 +9,7 @@ pub(crate) use crate::platform::common::is_disk_full;
 /// Advice on how to run a command with administrator rights.
 pub(crate) const ELEVATION_ADVICE: &str = "run the command in a terminal of an administrator";
 
-/// Opens a regular file that a user named.
+/// Opens the regular file at a path that a user supplied.
 pub(crate) fn open_named(path: &Path) -> io::Result<File> {
     let file = File::open(path)?;
     if file.metadata()?.is_repository_path() { Ok(file) } else { Err(io::Error::other("it is not a file")) }
@@ -20,8 +20,8 @@ pub(crate) fn is_root() -> bool {
     updraft_platform_windows::is_administrator()
 }
 
-/// Always returns `None`. On Unix, returns the owner of a node's files if root has to act as that user; administrators
-/// need not.
+/// Returns the user as whom this process must act to change a node's files. Always `None` on Windows, where
+/// administrators need no switch of user.
 pub(crate) fn other_owner(_: &Path) -> Option<String> {
     None
 }
@@ -43,7 +43,7 @@ pub(crate) fn as_owner<T: Send>(_: &Path, work: impl FnOnce() -> T + Send) -> T 
     work()
 }
 
-/// Files that the node cannot use because of their owner. Always `None` on Windows.
+/// Finds files that the node cannot use because another user owns them. Always `None` on Windows.
 pub(crate) fn foreign_files(_: &Path) -> Option<(String, u64)> {
     None
 }

@@ -19,7 +19,7 @@ use super::file::{self, FileKind, FileStat, sync_directory};
 use super::link;
 use crate::common::atomic::steps::{DiskStep, emit_step};
 
-/// Whether a file name may contain every character but `/`.
+/// Whether this platform allows any character except `/` in a file name. False, because Windows forbids more.
 pub(crate) const ALLOWS_ALL_NAMES: bool = false;
 
 /// An open directory.
@@ -141,8 +141,8 @@ impl Dir {
         Ok(())
     }
 
-    /// Creates the hard link `new` in `to`. Returns false if the file system has no hard links, or no more for this
-    /// file.
+    /// Creates `new` in the directory `to` as a hard link to the file at `path`. Returns false if the file system does
+    /// not support hard links, or the file has reached its link limit.
     pub(crate) fn hard_link(&self, path: &[u8], to: &Self, new: &[u8]) -> io::Result<bool> {
         /// Codes of `winerror.h`: invalid function, not supported, too many links.
         const NO_LINK_ERRORS: [i32; 3] = [1, 50, 1142];
@@ -160,8 +160,8 @@ impl Dir {
         Ok(())
     }
 
-    /// Moves an entry like [`Self::rename`], and leaves a link behind. A link to a file needs a privilege. If the link
-    /// cannot be created, the entry is moved back.
+    /// Moves the entry at `path` to `new` in `to`, and creates a link to `target` in its place. Linking to a file needs
+    /// a Windows privilege. If the link cannot be created, the entry is moved back.
     pub(crate) fn replace_by_link(&self, path: &[u8], to: &Self, new: &[u8], target: &[u8]) -> io::Result<()> {
         self.rename(path, to, new)?;
         self.symlink(target, path).inspect_err(|_| {

@@ -31,7 +31,7 @@ const SERVICE_PID_VARIABLE: &str = "UPDRAFT_SERVICE_PROCESS";
 static PROGRAM: OnceLock<fn(Vec<OsString>) -> u8> = OnceLock::new();
 static SERVICE: OnceLock<ServiceStatusHandle> = OnceLock::new();
 
-/// Notified when the service control manager requests a stop. `RELOAD` is notified when it requests a reload.
+/// Notified when the service control manager requests a stop.
 pub(super) static STOP: Notify = Notify::const_new();
 pub(super) static RELOAD: Notify = Notify::const_new();
 
@@ -87,7 +87,8 @@ pub(super) fn service_pid() -> Option<String> {
     std::env::var(SERVICE_PID_VARIABLE).ok()
 }
 
-/// Opens the named event with which the service of process id `pid` tells its node to reload the configuration.
+/// Opens the named event that signals a node to reload its configuration. `pid` is the process id of the node's Windows
+/// service.
 pub(super) fn reload_event(pid: &str) -> io::Result<NamedEvent> {
     NamedEvent::open(&format!("updraft-reload-{pid}"))
 }

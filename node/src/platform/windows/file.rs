@@ -192,7 +192,7 @@ fn retry_if_busy(operation: impl Fn() -> io::Result<()>) -> io::Result<()> {
     }
 }
 
-/// Moves a file or directory, and replaces a file that is there.
+/// Moves a file or directory. An existing file at `to` is replaced.
 pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
     // A rename never replaces a directory, so a retry would not help.
     if to.is_dir() { fs::rename(from, to) } else { retry_if_busy(|| fs::rename(from, to)) }

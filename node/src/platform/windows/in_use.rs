@@ -9,13 +9,13 @@ use std::path::Path;
 
 use updraft_platform_windows::programs;
 
-/// The names of the entries of `directory` that are in use, each with the id of one such process. After an error, any
-/// entry may be in use.
+/// Maps the name of each entry of `directory` from which a program runs to that program's process id. On an error, the
+/// caller must assume that every entry is in use.
 pub(crate) fn in_use(directory: &Path, _: &Path) -> io::Result<BTreeMap<String, u32>> {
     Ok(running_entries(directory)?.into_iter().collect())
 }
 
-/// The entries of `directory` that programs run from, each with the id of a process.
+/// Lists the entries of `directory` that contain a running executable, each as its name and the process id.
 pub(super) fn running_entries(directory: &Path) -> io::Result<Vec<(String, u32)>> {
     let directory = match fs::canonicalize(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),

@@ -4,11 +4,11 @@ use std::path::Path;
 
 use super::in_use::running_entries;
 
-/// A process that was started for an install directory.
+/// A running process whose executable lies in an install directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RunningProcess {
     pub pid: u32,
-    /// The tree below `releases/` that contains the process's executable, if any.
+    /// The name of the directory in `releases/` that contains the process's executable, if any.
     pub tree: Option<String>,
 }
 

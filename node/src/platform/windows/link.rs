@@ -86,14 +86,15 @@ pub(crate) fn remove(link: &Path) -> io::Result<()> {
     fs::remove_dir(link).or_else(|_| fs::remove_file(link))
 }
 
-/// Checks that `current` can be created. Never fails, because a plain file is the fallback.
+/// Checks that the `current` link of an install directory can be created. Never fails on Windows, where a plain file
+/// can stand in for the link.
 #[expect(clippy::unnecessary_wraps, reason = "elsewhere it can fail")]
 pub(crate) fn probe(_: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The target of `current`, relative to its directory. Fails if `link` is neither a link nor a file that names a
-/// release.
+/// Reads the target of an install directory's `current` link, relative to that directory. Fails if `link` is neither a
+/// link nor a plain file that holds a release's path.
 pub(crate) fn read(link: &Path) -> io::Result<PathBuf> {
     if fs::symlink_metadata(link)?.is_symlink() {
         return target(link).map(PathBuf::from);
@@ -104,8 +105,8 @@ pub(crate) fn read(link: &Path) -> io::Result<PathBuf> {
     if is_ours { Ok(target) } else { Err(io::ErrorKind::InvalidData.into()) }
 }
 
-/// The real path of the directory that `current` points to. A program that is started there still finds its own files
-/// after the next switch.
+/// Resolves the `current` link to the real path of its release directory. A program started from that path still finds
+/// its own files after the link is switched to another release.
 pub(crate) fn follow(link: &Path) -> PathBuf {
     let Ok(target) = read(link) else { return link.to_owned() };
     // Some programs misread a path that mixes both separators.

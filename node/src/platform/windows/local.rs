@@ -30,7 +30,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay between two attempts to connect.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// The file that names the pipe of the node in `data_dir`.
+/// The path of the file in `data_dir` that holds the name of the node's named pipe.
 pub(crate) fn socket_path(data_dir: &Path) -> PathBuf {
     data_dir.join(FILE_NAME)
 }
@@ -103,8 +103,8 @@ impl io::Write for Connection {
     }
 }
 
-/// Sends the start of a request together with `files`. Sends nothing on Windows, where files are not passed: the node
-/// opens the paths in the request.
+/// Sends nothing, because Windows does not pass open files with a request: the node opens the request's paths itself.
+/// On Unix, this function sends the files with the start of the request.
 #[expect(clippy::unnecessary_wraps, reason = "elsewhere it can fail")]
 pub(crate) fn send(_: &Connection, _: &[u8], _: &[File]) -> io::Result<usize> {
     Ok(0)
@@ -121,7 +121,7 @@ impl ReceivedFiles {
     }
 }
 
-/// The node's end of a connection.
+/// The node's end of a local API connection. Unlike on Unix, it carries no open files.
 #[derive(Debug)]
 pub(crate) struct FileStream {
     stream: NamedPipeServer,
@@ -186,7 +186,7 @@ impl ControlListener {
         connected.map(|()| FileStream { stream, files: ReceivedFiles })
     }
 
-    /// Rewrites the file with the pipe's name if it was removed, and returns whether it was.
+    /// Recreates the file that holds the pipe's name, if that file is missing. Returns true if it was recreated.
     pub(crate) fn restore(&mut self) -> io::Result<bool> {
         let is_there = self.file.try_exists().unwrap_or(true);
         if !is_there {

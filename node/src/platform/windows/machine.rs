@@ -9,8 +9,8 @@ use super::access;
 
 pub(crate) use updraft_platform_windows::free_memory;
 
-/// The name that the machine has in its network. `COMPUTERNAME` has only its first 15 characters, and several machines may
-/// share those.
+/// The machine's full host name. `COMPUTERNAME` is not enough: it is cut to 15 characters, so several machines may have
+/// the same value.
 pub(crate) fn host_name() -> Option<String> {
     let network = LOCAL_MACHINE.open(r"SYSTEM\CurrentControlSet\Services\Tcpip\Parameters");
     let name = network.and_then(|network| network.get_string("Hostname")).ok().filter(|name| !name.is_empty());
@@ -38,8 +38,8 @@ pub(crate) fn data_dir() -> Option<PathBuf> {
     data_dir_in(if access::is_root() { SERVICE_DATA_VARIABLE } else { USER_DATA_VARIABLE })
 }
 
-/// Returns a hint to run as an administrator, for a user whose own `data_dir` has no node while the system service has
-/// a data directory. `None` in other cases.
+/// Returns a hint to run as an administrator if the user's `data_dir` holds no node but the system service's data
+/// directory exists. Returns `None` otherwise.
 pub(crate) fn sudo_hint(data_dir: &Path) -> Option<String> {
     let service = data_dir_in(SERVICE_DATA_VARIABLE).filter(|service| service.exists())?;
     let is_own = !access::is_root() && self::data_dir().as_deref() == Some(data_dir);

@@ -20,8 +20,8 @@ pub struct UnsafeDirectory {
     who: String,
 }
 
-/// Checks whether another user may write at `path`, or replace it. The check is skipped unless this process has
-/// administrator rights.
+/// Finds a directory through which another user could write in `path` or replace it. Always returns `None` unless this
+/// process has administrator rights.
 pub(crate) fn find_unsafe_dir(path: &Path) -> io::Result<Option<UnsafeDirectory>> {
     if !is_root() {
         return Ok(None);

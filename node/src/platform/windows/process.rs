@@ -19,8 +19,8 @@ pub(crate) fn own_executable() -> PathBuf {
     std::env::current_exe().unwrap_or_else(|_| "updraft".into())
 }
 
-/// Resolves the program of a command that runs in `directory`. Windows would look for `./program` in this process's
-/// working directory.
+/// Resolves a relative `program` against `directory`, the command's working directory. Windows would otherwise resolve
+/// it against this process's working directory.
 pub(crate) fn resolve_program(directory: &Path, program: &str) -> PathBuf {
     let is_name = Path::new(program).components().count() == 1 && !program.starts_with('.');
     if is_name { program.into() } else { directory.join(program) }
@@ -70,7 +70,7 @@ pub(crate) fn was_terminated(status: ExitStatus) -> bool {
     status.code().is_some_and(|code| code.cast_unsigned() == STATUS_CONTROL_C_EXIT)
 }
 
-/// Describes an exit status, as the end of a sentence.
+/// Describes an exit status in a phrase such as "ended with status 1".
 pub(crate) fn describe_exit(status: ExitStatus) -> String {
     match status.code().unwrap_or_default() {
         code if code < 0 => format!("crashed with status {code:#x}"),
@@ -111,7 +111,7 @@ pub(crate) fn request_reload(_: &Child) {
     let _ = reload_event(&std::process::id().to_string()).and_then(|event| event.signal());
 }
 
-/// Terminates a process. A node tolerates that at any moment.
+/// Stops the child process by killing it. A node can safely be killed at any moment.
 pub(crate) fn request_stop(child: &Child) {
     if let Some(id) = child.id() {
         // A failure means that the process has exited already.

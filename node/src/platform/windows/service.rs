@@ -23,7 +23,7 @@ use super::local::connect;
 use super::owner::find_unsafe_dir;
 use crate::platform::command::CommandOutcome;
 
-/// Base directory of the products that are assigned to this machine. No service starts them.
+/// The directory under which products that are assigned to this machine are installed. On Windows, they get no service.
 pub(crate) const APPS: &str = "C:/Apps";
 pub(crate) const APP_DIRECTORY: &str = "C:/Apps/{product}";
 pub(crate) const APP_SERVICE: Option<&str> = None;
@@ -132,7 +132,8 @@ pub(crate) async fn stop(unit: &str, _: &Path, timeout: Duration) -> Result<(), 
     stopped.await.unwrap_or_else(|panic| Err(panic.to_string()))
 }
 
-/// The reason why the service control manager refused a request and left the service unchanged, if it did.
+/// Returns the reason if the service control manager refused a request, and so left the service unchanged. `None`
+/// otherwise.
 pub(crate) fn refusal(ended: &CommandOutcome) -> Option<String> {
     ended.result.as_ref().err().filter(|_| !ended.was_started).cloned()
 }
@@ -151,7 +152,7 @@ pub(crate) async fn is_active(unit: &str, _: &Path, _: Duration) -> CommandOutco
     CommandOutcome::new(result, String::new())
 }
 
-/// Checks that a service of this name exists. The node's own units pass, because [`enable`] creates them.
+/// Checks that the Windows service `unit` exists. Updraft's own services always pass, because [`enable`] creates them.
 pub(crate) fn check_unit(unit: &str) -> Result<(), String> {
     if role(unit).is_some() { Ok(()) } else { open(unit, ServiceAccess::QUERY_STATUS).map(drop) }
 }
@@ -180,8 +181,8 @@ pub(crate) fn make_data_dir(data_dir: &Path) -> io::Result<()> {
     create_private_dirs(data_dir)
 }
 
-/// Installs this program as a service, and starts it now and at boot. An error advises what to do after changing
-/// `configuration`.
+/// Installs this program as a Windows service, and starts it now and at boot. `configuration` is the node's
+/// configuration file, which an error may advise the operator to change.
 pub(crate) fn enable(unit: &str, configuration: &Path) -> Result<(), String> {
     let config_path = configuration.display();
     let program = env::current_exe().map_err(|error| format!("this program cannot be found: {error}"))?;

@@ -27,8 +27,8 @@ pub(crate) enum ForeignFormat {
 pub(crate) struct DetectedFormat {
     /// The archive format to unpack; `None` if the file is installed as it is.
     pub(crate) archive: Option<ForeignFormat>,
-    /// A description of the file's format, if the file would be installed without unpacking although the publisher
-    /// probably wants its contents.
+    /// The name of the format, if the file is packed in a way that Updraft will not unpack although the publisher
+    /// probably wants its contents. `None` for all other files.
     pub(crate) packed: Option<&'static str>,
 }
 

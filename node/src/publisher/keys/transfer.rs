@@ -69,8 +69,8 @@ impl KeyStore {
         self.get(label)
     }
 
-    /// Makes `label` available for the private key `pem`. A different key with that label is renamed to an unused
-    /// label: labels matter only to people, and no key may be lost.
+    /// Frees `label` for the private key `pem`. If a different key has that label, it is renamed, so that no key is
+    /// lost. Renaming is safe, because labels matter only to people.
     pub(crate) fn free_label(&self, label: &str, pem: &str) -> Result<(), KeysError> {
         let path = self.path(label);
         if !path.exists() || read_private(&path).is_ok_and(|found| *found == *pem) {

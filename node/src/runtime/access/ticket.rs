@@ -79,7 +79,7 @@ impl Runtime {
         Ok(Terms { products: products.iter().cloned().collect(), until, ..Terms::new(name, number) })
     }
 
-    /// Issues a token for a program or a device on another machine.
+    /// Issues a token that authorises HTTP requests to this node from another machine.
     pub(crate) fn issue_token(&self, request: TokenRequest) -> Result<ApiResponse, ErrorBody> {
         let claims = self.new_claims(request.name.clone(), &request.products, request.valid_for_s)?;
         let token = self.token(&claims)?.to_string();

@@ -320,8 +320,8 @@ impl Runtime {
         warnings
     }
 
-    /// Finds the release of `version`, or without a version the release that `platform` would be offered. Without a
-    /// platform, prefers the build for this node and falls back to any build.
+    /// Finds the release of `version`. If no version is given, finds the release that `platform` would be offered. If
+    /// no platform is given, prefers this node's platform and falls back to any other.
     pub(crate) fn find_release(
         &self,
         product: &Product,

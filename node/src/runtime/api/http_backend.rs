@@ -97,7 +97,8 @@ impl HttpBackend {
         change(&mut lock(&self.snapshot));
     }
 
-    /// Removes and returns the artifacts that are queued to be verified again.
+    /// Removes and returns the artifacts that are suspected of being corrupt on disk, so that they can be verified
+    /// again.
     pub(crate) fn take_suspects(&self) -> BTreeSet<Digest> {
         std::mem::take(&mut lock(&self.suspects))
     }

@@ -34,7 +34,7 @@ pub(crate) fn clock(engine: &Engine, now: Now) -> ClockView {
     ClockView { trusted: state.is_trusted(), now: now.wall, not_before: engine.memory().clock.floor(), reason }
 }
 
-/// All bans, in the order in which they end.
+/// Lists the bans of peers, the earliest to expire first.
 pub(crate) fn banned(engine: &Engine) -> Vec<PeerBan> {
     let mut bans: Vec<PeerBan> = engine.bans().cloned().collect();
     bans.sort_by(|one, other| (one.ends_at, &one.peer).cmp(&(other.ends_at, &other.peer)));
@@ -69,7 +69,7 @@ pub(crate) fn warnings(engine: &Engine, now: Now) -> Vec<String> {
     warnings
 }
 
-/// Warnings about signed targets that this node cannot use.
+/// Returns warnings about the signed TUF targets that this node has refused, with the reasons.
 pub(crate) fn refused_targets(view: &CatalogView) -> impl Iterator<Item = String> {
     let first = view.refused.iter().take(MAX_WARNED);
     let first = first.map(|(path, reason)| format!("a signed target is refused: {path}: {reason}"));

@@ -80,7 +80,7 @@ pub(crate) fn refusal_text(refusal: Refusal) -> String {
     format!("the seed does not admit this node: {refusal}{advice}")
 }
 
-/// Explains a subscription's state in a sentence.
+/// Returns a sentence that explains why a subscription is in its current state, if there is an explanation.
 pub(crate) fn reason(engine: &Engine, subscription: &Subscription) -> Option<String> {
     let waits = matches!(subscription.state, InstallState::Idle | InstallState::Committed);
     if let Some(refusal) = engine.refused().filter(|_| waits) {

@@ -63,8 +63,8 @@ pub(super) struct SeedBackup {
     rows: Vec<String>,
 }
 
-/// A snapshot of the database rows about the repository. The rows grow with the fleet, so backups hold only the changes
-/// since the snapshot.
+/// A full snapshot of the repository's database rows, stored in the bucket. Each backup holds only the changes since
+/// this archive, because a large fleet has many rows.
 #[derive(Debug)]
 pub(super) struct BackupArchive {
     pub(super) path: String,

@@ -127,7 +127,8 @@ pub(crate) async fn import_key(config: &NodeConfig, text: &str) -> Result<(), Fa
     save_key(&config.data_dir, text)
 }
 
-/// Makes the seed of `config.data_dir` the leader, and creates that directory if needed. The seed can then be started.
+/// Forces a failover: makes this seed the leader, and creates its data directory if needed. The seed can then be
+/// started.
 pub(crate) async fn take_over(config: &NodeConfig) -> Result<(), FailoverError> {
     let (_, lease) = Box::pin(acquire(config, TakeoverMode::Forced, &CancellationToken::new())).await?;
     lease.map(drop).ok_or_else(no_bucket)

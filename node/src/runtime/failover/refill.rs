@@ -21,7 +21,8 @@ const MAX_BACKOFF: Duration = Duration::from_secs(10 * 60);
 const PART_BYTES: u64 = 4 * 1024 * 1024;
 
 impl LeaderLease {
-    /// Downloads the missing artifacts one by one. Failures are retried with exponential backoff.
+    /// Refills the store after a failover: downloads from the bucket each artifact that the metadata lists and the
+    /// store lacks. Failures are retried with exponential backoff.
     pub(super) async fn refill(&self, event_loop: &EventLoop) {
         let Ok(Some(view)) = event_loop.query(|runtime| runtime.engine.catalog().cloned()).await else { return };
         let is_encrypted = !view.trusted.admits_guests();

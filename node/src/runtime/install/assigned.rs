@@ -29,7 +29,7 @@ fn resolve(config: &NodeConfig, db: &StateDb, product: &Product, channel: &Chann
 }
 
 /// Loads the products that were assigned to this machine in the node's last run. `own` lists the install directories of
-/// the node's own settings; an assignment in one of those is forgotten.
+/// locally configured subscriptions; an assignment that uses such a directory is dropped.
 pub(crate) fn load_assigned(
     config: &NodeConfig,
     state: &StateDb,
@@ -54,7 +54,7 @@ pub(crate) fn load_assigned(
 }
 
 impl Runtime {
-    /// Resolves a product that is assigned to this machine, and makes the engine follow it.
+    /// Subscribes this machine to a product that the seed has assigned to it, on `channel`.
     pub(crate) fn follow(&self, product: Product, channel: Channel) {
         let (config, assigned) = (self.config.clone(), product.clone());
         let read = move |storage: &NodeStorage| -> Result<AssignedInstall, String> {
@@ -77,7 +77,7 @@ impl Runtime {
         });
     }
 
-    /// Assigned products that this machine refuses or cannot uninstall, as `status` shows them.
+    /// Returns a `status` entry for each assigned product that this machine refuses to install or cannot uninstall.
     pub(crate) fn failed_assignments(&self) -> impl Iterator<Item = SubscriptionView> {
         self.engine.assignment_errors().map(move |(product, channel, reason)| {
             let (product, channel) = (product.clone(), channel.clone());

@@ -140,7 +140,8 @@ impl InstallWorkers {
         }
     }
 
-    /// The message of an error that prevents journal lines from being written; `None` if no install directory has one.
+    /// Returns the error that currently prevents writing the install journal of any install directory; `None` if there
+    /// is no such error.
     pub(crate) fn write_error(&self) -> Option<String> {
         self.workers.values().find_map(|handle| handle.write_error.get())
     }

@@ -28,7 +28,8 @@ enum ProgramFault {
     Outdated(String, u32),
 }
 
-/// Monitors the programs that installs have started, and keeps the faults of the last scan by install directory.
+/// Monitors the programs that installs have started. Holds the faults that the latest scan found, per install
+/// directory.
 #[derive(Debug, Default)]
 pub(crate) struct ProgramMonitor {
     faults: Vec<(String, ProgramFault)>,
@@ -69,7 +70,8 @@ impl WatchedInstall {
     }
 }
 
-/// Records `command` in the database if it left a program running for the install directory `root`.
+/// Saves `command` in the database, so that the node can restart its program later. Does nothing unless a program of
+/// the install directory `root` is running.
 pub(crate) fn remember(storage: &NodeStorage, root: &Path, command: &[String]) {
     // A command that left nothing running is neither remembered nor forgotten: its program may have crashed at once.
     if left_running(root).is_empty() {
@@ -133,7 +135,7 @@ impl Runtime {
         }
     }
 
-    /// Scans the running processes, if a scan is due.
+    /// Starts a scan for faults in the programs that installs have started, if a scan is due.
     pub(crate) fn check_programs(&mut self) {
         if self.programs.checked_at.is_some_and(|checked_at| checked_at.elapsed() < SCAN_INTERVAL) {
             return;

@@ -27,8 +27,8 @@ pub(crate) struct EventLog {
 }
 
 impl EventLog {
-    /// Creates an empty log. Sequence numbers begin at the start time in microseconds since 1970, so that they keep
-    /// growing across restarts, however quick.
+    /// Creates an empty log. The first sequence number is `started` in microseconds since 1970, so that the numbers
+    /// keep growing even across a quick restart.
     pub(crate) fn new(started: SystemTime) -> Self {
         let since_1970 = started.duration_since(UNIX_EPOCH).unwrap_or_default();
         Self {

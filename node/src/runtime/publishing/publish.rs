@@ -66,7 +66,7 @@ pub(crate) fn publish_error(cause: &PublishError) -> ErrorBody {
     if let PublishError::Rule(rule) = cause { rule_error(rule) } else { failure(cause) }
 }
 
-/// Converts a broken publishing rule into an error with advice.
+/// Converts the violation of a publishing rule into an API error with advice.
 pub(crate) fn rule_error(rule: &RuleError) -> ErrorBody {
     let body = failure(rule);
     match rule {
@@ -139,13 +139,14 @@ impl CallHandler {
         Ok(PublishSession { event_loop: self.event_loop.clone(), reply: self.reply.clone(), keys })
     }
 
-    /// Publishes a release. `release` and `key` are the files that the request names, if the client has opened them.
+    /// Publishes a release. `input` is the release's source and `key` is the key file, each set only if the client has
+    /// opened it.
     pub(crate) async fn publish(&self, request: PublishRequest, input: Option<File>, key: Option<File>) -> CallResult {
         let publisher = self.publisher(request.key.clone(), key).await?;
         Box::pin(publisher.publish(request, input)).await
     }
 
-    /// Removes old releases from a product's list, and signs the list with a later expiry.
+    /// Retires old releases: removes them from the product's list of releases, and signs that list with a later expiry.
     pub(crate) async fn retire(&self, request: RetireRequest, key: Option<File>) -> CallResult {
         let publisher = self.publisher(request.key.clone(), key).await?;
         Box::pin(publisher.retire(request)).await

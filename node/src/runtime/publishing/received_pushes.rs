@@ -22,7 +22,8 @@ use crate::runtime::api::calls::failure;
 use crate::runtime::startup::open::NodeStorage;
 use crate::runtime::storage::worker::DiskJob;
 
-/// Free disk space that must remain after a pushed artifact is stored, in bytes. A seed that cannot write cannot sign.
+/// Free disk space that must remain after a pushed artifact is stored, in bytes. With a full disk, the seed could no
+/// longer sign metadata.
 pub(crate) const LEAVE_FREE_BYTES: u64 = 256 * 1024 * 1024;
 
 /// Checks that this seed can sign and has enough free space for a push.
@@ -97,8 +98,8 @@ impl Runtime {
     }
 }
 
-/// Signs the next metadata set, which includes the role `file` exactly as its publisher signed it. `peer` is the
-/// publisher's node, or `None` for a local publisher. The response is the new timestamp version.
+/// Signs the next metadata set, which includes `file`, a publisher's signed role metadata, unchanged. `peer` is the
+/// publisher's node, or `None` for a local publisher. The result's `response` is the new timestamp version.
 pub(crate) fn sign(
     peer: Option<&PeerId>,
     push: &PushRequest,

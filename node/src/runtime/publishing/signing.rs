@@ -216,7 +216,8 @@ impl Runtime {
         });
     }
 
-    /// A warning if this seed signed without a network, and knows peers that may hold newer metadata.
+    /// Returns a warning that known peers were not queried for newer metadata before signing. `None` if this seed is
+    /// online or knows no peers.
     pub(crate) fn offline_warning(&self) -> Option<String> {
         if self.is_online {
             return None;
@@ -322,7 +323,7 @@ impl EventLoop {
         }
     }
 
-    /// Raises an alarm about a failure that no client waits for.
+    /// Raises an alarm about a failure in background work, where there is no client to receive the error.
     pub(crate) async fn alarm(&self, product: Option<Product>, text: String) {
         let event = NodeEvent { kind: EventKind::Alarm, product, version: None, peer: None, text };
         // Fails only while the node stops.

@@ -32,7 +32,7 @@ pub(crate) struct LoadedIdentity {
     pub identity: SwarmIdentity,
     /// The identity's key, for signing requests to web servers.
     pub signer: SigningKey,
-    /// The reason, if a new key replaced an earlier one.
+    /// The reason why the node's earlier key was just replaced; `None` if no key was replaced.
     pub replaced: Option<&'static str>,
 }
 
@@ -49,8 +49,8 @@ fn machine_hash() -> String {
     hasher.finish().to_string()
 }
 
-/// Loads the key of the node in `data_dir`, or generates one. `is_known` says that the node had a key in an earlier
-/// run.
+/// Loads the identity key of the node in `data_dir`, or generates one. `is_known` is true if the node had a key in an
+/// earlier run, so that a missing key is reported as replaced.
 pub(crate) fn load(data_dir: &Path, is_seed: bool, is_known: bool) -> Result<LoadedIdentity, IdentityError> {
     let path = data_dir.join("node.key");
     let machine = machine_hash();
@@ -115,7 +115,7 @@ fn create(path: &Path, machine: &str, replaced: Option<&'static str>) -> Result<
 }
 
 impl Runtime {
-    /// Generates a new key. The node must be restarted to use it.
+    /// Generates a new identity key for this node. The node must be restarted to use it.
     pub(crate) fn renew_identity(&self) {
         if self.renewed.is_cancelled() {
             return;

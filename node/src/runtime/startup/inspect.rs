@@ -76,7 +76,7 @@ pub(crate) fn role_of(view: Option<&CatalogView>, keys: &KeyStore) -> NodeRole {
     if signers.any(|signers| here.iter().any(|id| signers.lists(id))) { NodeRole::Seed } else { NodeRole::Peer }
 }
 
-/// The reasons why a node with this configuration would not follow some of its subscriptions.
+/// Returns an error message for each subscription in `config` that a node could not follow.
 pub(crate) fn faulty_subscriptions(config: &NodeConfig) -> Vec<String> {
     let path = config.data_dir.join("state.db");
     if !path.exists() {

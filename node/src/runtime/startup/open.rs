@@ -70,7 +70,7 @@ pub enum OpenError {
 }
 
 impl OpenError {
-    /// Whether the configuration must be changed: another try would fail in the same way.
+    /// Whether the error is caused by the configuration, so that another attempt would fail in the same way.
     pub(crate) fn is_configuration(&self) -> bool {
         matches!(
             self,
@@ -100,7 +100,8 @@ pub struct NodeStorage {
     pub(crate) metadata: MetadataDir,
 }
 
-/// Logs a failed database write, as on a full disk, and continues: the same data arrives again later.
+/// Logs a warning if a database write failed, for example on a full disk. For writes that may be lost, because the node
+/// receives the same data again later.
 pub(crate) fn warn_on_error(written: Result<(), StateError>) {
     if let Err(error) = written {
         tracing::warn!(%error, "the state database cannot be written; the node goes on all the same");
@@ -248,7 +249,7 @@ impl NodeStorage {
         self.store.targets().get(sha256)
     }
 
-    /// Saves files and the trust state learned from them, in order.
+    /// Saves metadata files, small TUF targets and trust state, in the order of `saves`.
     pub(crate) fn save(&self, saves: &[SaveItem]) -> Result<(), OpenError> {
         for save in saves {
             match save {

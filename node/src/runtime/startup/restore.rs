@@ -113,7 +113,7 @@ pub(crate) fn faulty_view(spec: &SubscriptionSpec, reason: String, config: &Node
     }
 }
 
-/// The reasons why a node with this configuration would not follow some of its subscriptions.
+/// Returns an error message for each subscription in `config` that a node could not follow.
 pub(crate) fn faults(config: &NodeConfig, state: &StateDb) -> Result<Vec<String>, StateError> {
     let directories = KnownDirectories::of(state)?;
     let installs = config.subscriptions.iter().filter_map(|one| Some((one.directory.as_deref()?, &one.product)));

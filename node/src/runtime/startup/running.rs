@@ -80,7 +80,8 @@ impl RunningNode {
         let _ = self.event_loop.run(|runtime| Box::pin(runtime.configure(config))).await;
     }
 
-    /// Waits until the node has installed another version of itself, which must be started instead.
+    /// Waits until the node has installed another version of Updraft. The caller must then start that version in place
+    /// of this one.
     pub(crate) async fn replaced(&self) {
         self.replaced.cancelled().await;
     }

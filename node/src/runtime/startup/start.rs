@@ -86,7 +86,7 @@ impl From<FailoverError> for StartError {
 }
 
 impl StartError {
-    /// Whether the configuration must be changed: another start would fail in the same way.
+    /// Whether the error is caused by the configuration, so that another start would fail in the same way.
     pub(crate) fn is_configuration(&self) -> bool {
         match self {
             Self::Open(error) => error.is_configuration(),

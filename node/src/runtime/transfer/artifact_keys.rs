@@ -73,9 +73,9 @@ impl ArtifactKeys {
         lock(&self.received).get(artifact).into_iter().flatten().map(|(_, key)| *key).collect()
     }
 
-    /// Records the key that a neighbour sent for an artifact, replacing that neighbour's earlier key. Only the first
-    /// key is written to disk, so that a neighbour cannot wear the disk out; it resends later keys after a restart.
-    /// Blocks on the disk.
+    /// Records the encryption key that a neighbour sent for an artifact, replacing that neighbour's earlier key. To
+    /// limit disk wear, a replacement is kept only in memory; the neighbour sends it again after a restart. Blocks on
+    /// the disk.
     pub(crate) fn record(&self, from: &PeerId, artifact: &Digest, key: ArtifactKey) {
         if self.secret.is_some() {
             return;
@@ -106,8 +106,8 @@ impl ArtifactKeys {
 }
 
 impl Runtime {
-    /// Returns the message with an artifact's encryption key, which must be sent before `effect` if `effect` announces
-    /// that artifact. Returns `None` if there is no key to send.
+    /// If `effect` announces an artifact, returns the message with that artifact's encryption key, which must be sent
+    /// first. Returns `None` if there is no key to send.
     pub(crate) fn key_before(&self, effect: &SwarmEffect) -> Option<SwarmEffect> {
         let SwarmEffect::Control { peer, message: ControlMessage::Announce { artifact, .. } } = effect else {
             return None;

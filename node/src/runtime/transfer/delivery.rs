@@ -98,7 +98,7 @@ impl CallHandler {
 }
 
 impl Runtime {
-    /// Starts a check of each artifact that the HTTP server found changed.
+    /// Starts verifying each artifact that the HTTP server suspects of having changed on disk.
     pub(crate) async fn check_suspects(&mut self) {
         for artifact in self.http_backend.take_suspects() {
             let reason = "it was changed or corrupted on disk".to_owned();

@@ -96,8 +96,8 @@ impl ArtifactHandle {
         fs::metadata(&self.data).and_then(|metadata| metadata.modified()).map_err(StoreError::io("inspect", &self.data))
     }
 
-    /// Checks that the bytes in `range` may be sent, for callers that read the file by its path. Fails if they are not
-    /// held or are corrupt.
+    /// Checks that the bytes in `range` are on disk and not corrupt. For callers that read the data file by its path in
+    /// order to send those bytes.
     pub(crate) fn check(&self, range: &Range<u64>) -> Result<(), StoreError> {
         let _present = self.ensure_present()?;
         self.ensure_verified(self.require_held(range)?)
@@ -179,8 +179,8 @@ impl ArtifactHandle {
         outcome
     }
 
-    /// Returns the verified pieces. Returns `None` during a scan of all pieces, when the bitmap may be incomplete for a
-    /// moment.
+    /// Returns the bitmap of the verified pieces. Returns `None` while all pieces are being hashed again, because the
+    /// bitmap may then be incomplete.
     pub(crate) fn have_if_idle(&self) -> Option<Bitmap> {
         match self.scanning.try_lock() {
             Err(TryLockError::WouldBlock) => None,

@@ -21,7 +21,7 @@ const SUBSCRIPTIONS: &str = "subscriptions";
 const TURN: &str = "turn ";
 
 impl StateDb {
-    /// Stores `value` under `key`.
+    /// Stores a fact (an entry of the database's key-value table): `value` under `key`.
     ///
     /// # Errors
     ///
@@ -34,7 +34,7 @@ impl StateDb {
         self.write(|transaction| put(transaction, key, text))
     }
 
-    /// The value stored under `key`.
+    /// Loads the fact (an entry of the database's key-value table) stored under `key`; `None` if there is none.
     pub(crate) fn fact<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, StateError> {
         Ok(self.text(key)?.map(|text| from_json(&text)).transpose()?)
     }
@@ -43,7 +43,8 @@ impl StateDb {
         self.read(|connection| get(connection, key))
     }
 
-    /// Updates the value under `key`. A missing value starts as the default.
+    /// Updates the fact (an entry of the database's key-value table) under `key`. A missing value starts as
+    /// `T::default()`.
     pub(super) fn update_fact<T: Default + Serialize + DeserializeOwned>(
         &self,
         key: &str,
@@ -56,8 +57,8 @@ impl StateDb {
         self.write(|transaction| remove(transaction, key))
     }
 
-    /// Returns the entries whose keys begin with `prefix`, each as the rest of its key and its value. Unreadable
-    /// entries are skipped.
+    /// Returns the facts (entries of the key-value table) whose keys begin with `prefix`. The keys are returned without
+    /// the prefix. Unreadable entries are skipped.
     pub(super) fn facts<K: FromStr, T: DeserializeOwned>(&self, prefix: &str) -> Result<Vec<(K, T)>, StateError> {
         let read = |(key, value): &(String, String)| Some((key.parse().ok()?, from_json(value).ok()?));
         Ok(self.texts(prefix)?.iter().filter_map(read).collect())

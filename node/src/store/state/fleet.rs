@@ -22,7 +22,8 @@ impl StateDb {
         self.remove_fact(&device_key(device))
     }
 
-    /// All stored devices. Records that this version cannot read are skipped.
+    /// Loads the records of all devices that update from this node. Records that this version of Updraft cannot read
+    /// are skipped.
     pub(crate) fn devices(&self) -> Result<Vec<(DeviceKey, DeviceRecord)>, StateError> {
         let rows = self.facts::<String, DeviceRecord>(DEVICE)?.into_iter();
         Ok(rows.filter_map(|(device, record)| Some((serde_json::from_str(&device).ok()?, record))).collect())
@@ -42,7 +43,8 @@ impl StateDb {
         })
     }
 
-    /// All stored nodes. Records that this version cannot read are skipped.
+    /// Loads the seed's records of all nodes in its fleet. Records that this version of Updraft cannot read are
+    /// skipped.
     pub(crate) fn nodes(&self) -> Result<Vec<(PeerId, NodeRecord)>, StateError> {
         self.facts(NODE)
     }

@@ -7,8 +7,8 @@ use updraft_protocol::time::UtcTime;
 use super::{StateDb, StateError, from_json, to_json};
 use crate::engine::io::{HistoryRow, NodeEvent};
 
-/// Maximum number of history entries. Bounds the disk space used by years of updates, or by a peer that is refused
-/// every second.
+/// Maximum number of entries in the event history. Bounds the disk space used, even after years of updates or if a peer
+/// causes an event every second.
 pub(crate) const MAX_HISTORY_ROWS: u32 = 10_000;
 
 impl StateDb {

@@ -8,16 +8,16 @@ use super::{StateDb, StateError};
 use crate::engine::io::PeerBan;
 use crate::engine::peers::bans::MAX_BANS;
 
-/// Maximum number of stored peers. Bounds the disk writes that a stream of fake peers causes: each new one rewrites the
-/// whole list.
+/// Maximum number of peers stored in the database. Each new peer rewrites the whole list, so the limit bounds the disk
+/// writes that a flood of fake peers can cause.
 pub(crate) const MAX_KNOWN_PEERS: usize = 128;
 
 const KNOWN_PEERS: &str = "known_peers";
 const BANS: &str = "bans";
 
 impl StateDb {
-    /// Stores a peer, with at most 16 of its addresses, at the front of the list, followed by the connected peers,
-    /// `keep`. So a stream of new peers cannot evict the ones needed after a restart.
+    /// Stores `peer`, with at most 16 addresses, at the front of the list of known peers. The connected peers, `keep`,
+    /// are moved right behind it, so that a flood of new peers cannot evict them: they are needed after a restart.
     pub(crate) fn remember_peer(&self, peer: &PeerId, addresses: &[String], keep: &[PeerId]) -> Result<(), StateError> {
         let addresses = &addresses[..addresses.len().min(MAX_PEER_ADDRESSES)];
         self.update_fact(KNOWN_PEERS, |known: &mut Vec<(PeerId, Vec<String>)>| {

@@ -24,12 +24,12 @@ impl StateError {
         }
     }
 
-    /// Whether the same write may succeed later.
+    /// Whether this database error is temporary, so that retrying the failed write may succeed.
     pub(crate) fn is_transient(&self) -> bool {
         self.remedy().is_some()
     }
 
-    /// Advice for the operator about the database in `directory`.
+    /// Returns advice for the operator on how to resolve this error. `directory` is the location of the database.
     pub(crate) fn advice(&self, directory: &Path) -> String {
         format!("{} '{}'", self.remedy().unwrap_or("check what else uses"), directory.display())
     }

@@ -23,8 +23,8 @@ type MemberCell = Arc<Mutex<Option<Member>>>;
 pub(super) struct AdmittedPeers(Arc<Mutex<HashMap<PeerId, MemberCell>>>);
 
 impl AdmittedPeers {
-    /// Registers a new connection to `peer`. Returns the peer's membership cell, and the connection in a wrapper that
-    /// keeps the cell alive.
+    /// Registers a new connection to `peer`. Returns the shared cell that holds the peer's membership, and the
+    /// connection in a wrapper that keeps this cell alive.
     pub(super) fn connected<M>(&self, peer: PeerId, muxer: M) -> (MemberCell, StreamMuxerBox)
     where
         M: StreamMuxer + Send + Unpin + 'static,

@@ -19,15 +19,15 @@ const MAX_RECEIVING_KIB: usize = 64 * 1024;
 /// allocated at once.
 const STEP_BYTES: usize = 64 * 1024;
 
-/// A response: encoded when outgoing, decoded when incoming. Identical responses share their bytes, so a file that
-/// hundreds of slow readers request is in memory once.
+/// A metadata response: encoded when outgoing, decoded when incoming. Identical outgoing responses share one buffer, so
+/// a file is in memory only once even if hundreds of slow peers request it.
 #[derive(Debug)]
 pub(crate) enum ResponsePayload {
     Sent(Arc<Vec<u8>>),
     Received(MetaResponse),
 }
 
-/// The codec of one stream.
+/// The libp2p codec for one metadata request and its response.
 #[derive(Debug, Clone)]
 pub(crate) struct MetaCodec {
     /// Maximum size of the response to this stream's request.

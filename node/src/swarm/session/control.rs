@@ -18,7 +18,7 @@ const HEADER_BYTES: usize = 4;
 /// Normal size of the read buffer, in bytes. The buffer grows temporarily to fit a longer frame.
 const READ_BYTES: usize = 4 * 1024;
 
-/// Reads messages and hands them to the engine, until the stream or the peer fails.
+/// Reads a session's control messages and passes them to the engine, until the stream or the peer fails.
 pub(super) async fn receive(
     context: &SessionContext,
     handle: &Arc<SessionHandle>,

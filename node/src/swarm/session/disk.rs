@@ -42,7 +42,7 @@ pub(super) struct BufferedBlock {
     pub(super) artifact: Digest,
     pub(super) block: BlockRange,
     pub(super) buffer: BlockBuffer,
-    /// Delays the end of the session until the engine has the block's outcome.
+    /// A guard that keeps the session from ending until the block's outcome has been reported to the engine.
     #[expect(dead_code, reason = "it is only dropped")]
     pub(super) session_guard: TaskTrackerToken,
 }

@@ -9,8 +9,8 @@ use tokio::sync::Notify;
 use super::QueueFull;
 use crate::common::lock::lock;
 
-/// Maximum size of one session's queue, in bytes. Bounds the memory that a peer costs if it does not read. Enough for
-/// the bitmaps of all artifacts that a session may announce, when each is of usual size.
+/// Maximum size of one session's queue of control frames, in bytes. Bounds the memory used for a peer that does not
+/// read. The queue can hold a typical piece bitmap for every artifact that a session may announce.
 pub(crate) const MAX_BYTES: usize = 4 * 1024 * 1024;
 /// Maximum number of queued frames.
 const MAX_FRAMES: usize = 8192;

@@ -11,7 +11,7 @@ use updraft_protocol::transfer::BlockRange;
 
 use super::QueueFull;
 
-/// The classification of an incoming block.
+/// The classification of an incoming block: expected, arrived after its cancellation, or unsolicited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum BlockArrival {
     /// The block was requested. Holds the digest of its artifact.

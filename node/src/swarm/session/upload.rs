@@ -14,8 +14,8 @@ use crate::common::lock::lock;
 use crate::engine::io::SwarmInput;
 use crate::swarm::buffers::{BlockBuffer, BufferQuota};
 
-/// Maximum number of bytes of a block that are read from the store at once. A block can no longer be cancelled once its
-/// first part is read.
+/// Maximum size, in bytes, of the parts in which an outgoing block is read from the store. The upload of a block cannot
+/// be cancelled once its first part is read.
 pub(super) const PART_BYTES: usize = 256 * 1024;
 
 /// The part of a block that is read at once: all of it, unless the block is long.

@@ -9,8 +9,9 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
 
-/// Verifies a remote's libp2p certificate. There must be exactly one, self-signed and currently valid. It must carry
-/// the remote's identity key, and that key's signature of the certificate's key.
+/// The verifier of a peer's libp2p TLS certificate. The peer must present exactly one certificate, self-signed and
+/// currently valid. The certificate must contain the peer's identity key, and a signature by that key over the
+/// certificate's own key.
 #[derive(Debug)]
 pub(super) struct PeerCertVerifier;
 

@@ -52,7 +52,8 @@ pub(super) struct CorrectionModel {
 const EDIT_BITS: u32 = 16;
 const CANDIDATE_BITS: u32 = 15;
 
-/// Size of a group, in bytes. One coded bit can mark a whole group as unchanged.
+/// Size of the groups in which copied bytes are coded, in bytes. A single coded bit can mark a whole group as
+/// unchanged.
 pub(super) const GROUP_BYTES: usize = 16;
 
 /// The result of looking up the 16 old bytes around a byte in the table of earlier edits.
@@ -129,8 +130,8 @@ impl ByteContext {
 }
 
 impl<C: PatchCoder> BodyCoder<'_, '_, C> {
-    /// Codes the group of 16 bytes that begins at index `start` of a window. `others` is a bit mask of the window's
-    /// bytes outside references.
+    /// Encodes or decodes the group of 16 bytes at index `start` of `window`, a short run of copied bytes. The bit mask
+    /// `others` marks the window's bytes that are not part of an address field.
     pub(super) fn code_group(
         &mut self,
         window: &WrongWindow<'_>,

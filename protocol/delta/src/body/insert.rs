@@ -40,7 +40,7 @@ impl InsertModel {
 }
 
 impl<C: PatchCoder> BodyCoder<'_, '_, C> {
-    /// Codes `count` inserted bytes.
+    /// Encodes or decodes `count` bytes that are inserted at `position` of the new image.
     pub(super) fn insert(&mut self, mut position: u32, count: u32, hint: &mut usize) -> Result<(), DeltaError> {
         let mut buffer = std::mem::take(&mut self.inserted);
         let mut left = count;

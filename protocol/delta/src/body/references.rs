@@ -27,7 +27,7 @@ impl ReferenceModel {
 }
 
 impl<C: PatchCoder> BodyCoder<'_, '_, C> {
-    /// Codes one reference of a window.
+    /// Encodes or decodes the new value of one reference (a field that holds an address) in a window of copied bytes.
     pub(super) fn code_reference(
         &mut self,
         window: &WrongWindow<'_>,

@@ -20,9 +20,9 @@ const ADDRESSES_BEFORE_TYPES: usize = 13;
 /// Number of words of `moduledata` that are inspected.
 const WORDS: u64 = 50;
 
-/// Splits the function table (`pclntab`) of a Go program into one section per part, and marks the sections that hold
-/// types. Does nothing for other programs. Returns `false` for a Go program in which a part or the types were not
-/// found.
+/// Refines the `sections` of a Go program: splits the function table (`pclntab`) into its sub-tables, and marks the
+/// sections with type data. Returns `false` if a sub-table or the type data was not found. Does nothing for other
+/// programs.
 pub(super) fn refine(file: LeReader<'_>, sections: &mut Vec<Section>) -> bool {
     let Some(table) = find_table(file, sections) else {
         return !sections.iter().any(|section| section.name.ends_with("gopclntab"));

@@ -35,8 +35,8 @@ impl PositionIndex {
         Self { sorted, starts, hash_bits }
     }
 
-    /// Returns old positions whose first 6 bytes hash like those of `new`: at most `count` on each side of `expected`.
-    /// A few may be hash collisions.
+    /// Returns the positions in the old content that probably start with the same 6 bytes as `new`; a few may be hash
+    /// collisions. Returns at most `count` positions on each side of the position `expected`.
     pub(super) fn near(&self, new: &[u8], expected: usize, count: usize) -> &[u32] {
         let hash = hash(new, self.hash_bits);
         let positions = &self.sorted[self.starts[hash] as usize..self.starts[hash + 1] as usize];

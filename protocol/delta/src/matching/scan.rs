@@ -150,7 +150,8 @@ fn split(old: &[u8], new: &[u8], first: ApproximateMatch, second: ApproximateMat
     keep
 }
 
-/// Builds the list of copies: the gaps become insertions, and copies that continue each other are merged.
+/// Converts the matches in `found` to a list of copies. Gaps between matches become insertions, and contiguous copies
+/// are merged.
 pub(super) fn join(found: impl Iterator<Item = ApproximateMatch>, new_length: usize) -> Vec<CopyOp> {
     let mut copies: Vec<CopyOp> = vec![CopyOp::default()];
     let mut made = 0;

@@ -7,7 +7,7 @@
 use super::positions::PositionIndex;
 use super::runs::RunFilter;
 
-/// A run of old bytes that equals the new bytes searched for.
+/// The result of a search in the old content: a range of old bytes that equals a prefix of the new bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct ExactMatch {
     pub(super) from: usize,

@@ -66,7 +66,8 @@ impl ArmInstruction {
     }
 }
 
-/// For each register, the address that inserted code last loaded into it, with the position of that instruction.
+/// The page address last loaded into each `AArch64` register, with the position of the loading instruction. Tracks only
+/// the code that a patch inserts.
 #[derive(Debug, Default)]
 pub(crate) struct RegisterPages([Option<(usize, u32)>; 32]);
 

@@ -9,7 +9,7 @@
 use super::{AddressRef, FieldKind, SearchChunk};
 use crate::old::NearBytes;
 
-/// Whether a reference usually follows the two bytes `before` and `byte` in x86-64 code.
+/// Whether an address field is likely to come next in x86-64 code, given the last two bytes: `before`, then `byte`.
 pub(crate) fn expects_reference(before: u8, byte: u8) -> bool {
     let is_call_or_jump = byte & 0xfe == 0xe8;
     let is_conditional_jump = before == 0x0f && byte & 0xf0 == 0x80;

@@ -5,7 +5,7 @@ use std::io::{self, Read, Seek, SeekFrom};
 use super::{ALIGNMENT, ReadSeek, SourceTree};
 use crate::image::ImageContent;
 
-/// A part of a file.
+/// A contiguous byte range of one file in a tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct FileExtent {
     /// Index of the file among the tree's entries.

@@ -124,7 +124,7 @@ fn old_length(old: &[TreeEntry], index: usize) -> Option<u64> {
 
 const NO_SUCH_FILE: DeltaError = DeltaError::Damaged("it names an old file that does not exist");
 
-/// Reads the entries from the beginning of a list.
+/// Decodes the tree entries at the start of `bytes`, and advances `bytes` past them.
 pub(super) fn read_entries(bytes: &mut &[u8]) -> Result<Vec<TreeEntry>, DeltaError> {
     const TOO_SHORT: DeltaError = DeltaError::Damaged("the list of files is too short");
     let mut count = [0; 8];
@@ -154,7 +154,8 @@ pub(super) fn read_entries(bytes: &mut &[u8]) -> Result<Vec<TreeEntry>, DeltaErr
     texts.into_iter().zip(numbers).map(|(texts, numbers)| entry(texts, numbers)).collect()
 }
 
-/// Reads the source of each new file. Checks that each old file that is named exists and has the same length.
+/// Decodes the `FileSource` of each new file. Fails if a file is listed as identical to an old file that does not exist
+/// or has another length.
 pub(super) fn read_sources(
     bytes: &mut &[u8],
     entries: &[TreeEntry],

@@ -20,7 +20,8 @@ pub struct Quorum {
     pub role: RoleName,
     /// The role that authorises the keys: `root` or `targets`.
     pub by: RoleName,
-    /// The version of the authorising role. A root needs a quorum under both its old and its new version (TUF 5.3.4).
+    /// The version of the role that authorises the keys. A new root has two quorums: one under the old root version,
+    /// and one under the new (TUF 5.3.4).
     pub by_version: u64,
     pub threshold: u64,
     pub signed: Vec<KeyId>,
@@ -57,7 +58,7 @@ impl Ceremony {
         quorums
     }
 
-    /// Every key that may sign some draft.
+    /// Returns all keys that are authorised to sign at least one of the ceremony's drafts.
     pub fn authorised(&self) -> RoleSigners {
         let mut keys = BTreeMap::new();
         for draft in &self.drafts {

@@ -42,8 +42,8 @@ impl Engine {
         }
     }
 
-    /// Has the store check which pieces of an artifact it still has after a read error. A full hash check of the
-    /// artifact is rate-limited.
+    /// Requests that the store check which pieces of an artifact are still present. Called after a read error. A full
+    /// hash check of the artifact is rate-limited.
     pub(crate) fn check_artifact(&mut self, artifact: Digest, reason: &str, now: Now) {
         self.checks.retain(|_, again_ms| now.mono_ms < *again_ms);
         let hash = !self.checks.contains_key(&artifact);
@@ -56,7 +56,7 @@ impl Engine {
         self.push(StoreEffect::Check { artifact, have, hash });
     }
 
-    /// Handles the result of an artifact check, in which the store may have lost pieces.
+    /// Handles the result of the store's check of an artifact. `lost` lists the pieces that the store no longer has.
     pub(crate) fn artifact_checked(&mut self, artifact: &Digest, lost: &[u32], now: Now) {
         let was_complete = self.fetch.is_complete(artifact);
         let Some(outcome) = self.fetch.mark_lost(artifact, lost) else { return };

@@ -138,7 +138,7 @@ impl Engine {
         }
     }
 
-    /// Counts bytes that the HTTP server sent against the upload limit.
+    /// Charges `bytes`, which the HTTP server has sent, to the upload limit.
     pub(crate) fn sent_over_http(&mut self, bytes: u64, now: Now) {
         self.fetch.count_upload(bytes, now.mono_ms);
         self.limits.is_saturated = self.fetch.take_throttled();

@@ -43,7 +43,8 @@ impl Engine {
         installed.filter_map(|installed| view.release_of(&installed.artifact)).filter(came_as_patch).cloned().collect()
     }
 
-    /// Abandons stalled patches and uses the complete ones: first to install, then to reconstruct the artifact.
+    /// Abandons stalled patch downloads, and applies downloaded patches. A patch is applied first to install its
+    /// release, and then to reconstruct the release's artifact.
     pub(crate) fn reconcile_patches(&mut self, view: &CatalogView, now: Now) {
         self.patches.prune(|artifact| view.release_of(artifact).is_some() || self.pushes.needs(artifact));
         let is_idle = self.peers.ready().is_empty() || self.pause_reason().is_some();
@@ -114,13 +115,13 @@ impl Engine {
         self.patches.active(artifact)
     }
 
-    /// The patch from which this run of the node reconstructed `artifact`; `None` if it did not.
+    /// The patch from which the node reconstructed `artifact`; `None` if no patch produced it since the node started.
     pub fn patched_by(&self, artifact: &Digest) -> Option<&PatchStep> {
         self.patches.applied(artifact)
     }
 
-    /// Describes how this run of the node obtained an artifact, such as "fetched as a patch from ...". `None` if there
-    /// was no older release to patch.
+    /// Describes how the node fetched an artifact since the node started, such as "fetched as a patch from ...". `None`
+    /// if there was no older release to patch.
     pub fn describe_fetch(&self, artifact: &Digest) -> Option<String> {
         let step = self.patches.used(artifact);
         let whole = || Some(format!("fetched as a whole: {}", self.patches.full_fetch_reason(artifact)?));

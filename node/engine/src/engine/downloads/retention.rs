@@ -92,8 +92,8 @@ impl Engine {
         self.retention.damaged.remove(artifact);
     }
 
-    /// Releases whose artifacts must be repaired: they are damaged, still incomplete, and needed for more than the
-    /// repair itself.
+    /// Releases whose artifacts must be repaired: each artifact is damaged, still incomplete, and needed. Being
+    /// downloaded for the repair does not by itself make an artifact needed.
     pub(crate) fn to_repair(&self, view: &CatalogView) -> Vec<Arc<Release>> {
         if self.retention.damaged.is_empty() {
             return Vec::new();
@@ -136,8 +136,8 @@ impl Engine {
         self.inventory().into_iter().filter(|stored| stored.need.is_none()).map(|stored| stored.artifact).collect()
     }
 
-    /// The current metadata, if removals may be based on it: it is complete, free of contradictions and, on a seed,
-    /// fully readable.
+    /// The current metadata, if it is reliable enough to decide which artifacts and products to remove; otherwise
+    /// `None`. The metadata must be complete, free of contradictions and, on a seed, fully readable.
     pub(crate) fn catalog_for_removal(&self) -> Option<&Arc<CatalogView>> {
         // A seed may have the only copy of a release that only a later version of Updraft can read.
         let is_readable = |view: &CatalogView| !self.config.is_seed || view.refused.is_empty();
@@ -188,8 +188,8 @@ impl Engine {
         self.wanted.known().filter_map(stored).chain(damaged).collect()
     }
 
-    /// Evicts artifacts that only other nodes need, oldest first, to free `bytes` for a wanted one. A seed evicts
-    /// nothing.
+    /// Frees `bytes` for a wanted artifact by evicting cached artifacts that only other nodes need, oldest first. A
+    /// seed evicts nothing.
     pub(crate) fn evict_cached(&mut self, bytes: u64) {
         let is_copy = |stored: &InventoryEntry| {
             matches!(stored.need, None | Some(Need::Installed | Need::Previous | Need::Spare | Need::Patch))

@@ -63,11 +63,11 @@ impl WebSeed {
 pub struct WebSeedView {
     /// Base URL of the web seed.
     pub url: String,
-    /// Bytes received from the web seed since the start.
+    /// Bytes received from the web seed since the node started.
     pub bytes_in: u64,
     /// The reason why the last request to the web seed failed; `None` if the web seed works.
     pub error: Option<String>,
-    /// Time until which the web seed is not used after a failure; `None` if it may be used now.
+    /// End of the web seed's backoff after a failure; `None` if the web seed may be used now.
     pub rests_until: Option<UtcTime>,
 }
 
@@ -169,8 +169,8 @@ impl Engine {
         true
     }
 
-    /// Handles a web seed's response to a metadata request. A missing file that this node needs counts as a failure:
-    /// without a backoff it would be requested in a tight loop.
+    /// Handles a web seed's response to a metadata request. If the web seed lacks a file that this node needs, the
+    /// response counts as a failure and starts a backoff. Otherwise the node would request the file in a tight loop.
     pub(crate) fn on_web_seed_response(&mut self, id: &PeerId, file: &MetaFile, response: &MetaResult, now: Now) {
         if !self.web_seeds.contains_key(id) {
             return;

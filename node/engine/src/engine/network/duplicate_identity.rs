@@ -49,8 +49,8 @@ impl Engine {
         }
     }
 
-    /// Handles a peer whose peer id a second machine also uses. `other` describes that machine. Returns true if this
-    /// node closes the session.
+    /// Handles the discovery that two machines use the peer id `peer`. `other` describes the second machine. Returns
+    /// true if this node closes its session with `peer`.
     pub(crate) fn on_duplicate_identity(&mut self, peer: &PeerId, other: &str) -> bool {
         let is_clone = self.config.is_seed;
         if is_clone || self.peers.is_seed(peer) {

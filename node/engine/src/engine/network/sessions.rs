@@ -268,8 +268,8 @@ impl Engine {
         }
     }
 
-    /// Advertises a peer's addresses to neighbours, and saves them for the next start. Called both when the peer's
-    /// hello arrives and when its addresses do, because they come in either order.
+    /// Advertises a peer's addresses to neighbours, and saves the addresses for the next start. Called after the peer's
+    /// hello and after its addresses arrive, because either may come first.
     pub(crate) fn share_peer(&mut self, peer: &PeerId, now: Now) {
         self.peers.advertise(peer, now.mono_ms, &mut self.effects);
         if let Some(addresses) = self.peers.addresses_to_save(peer, now.mono_ms) {

@@ -46,7 +46,7 @@ struct PendingRemoval {
     reason: Option<String>,
 }
 
-/// Products that are assigned but not yet subscribed, or unassigned but not yet removed.
+/// Pending changes of this machine's assigned products: products still to subscribe to, and products still to remove.
 #[derive(Debug, Default)]
 pub(crate) struct AssignmentState {
     pending: BTreeMap<Product, PendingAssignment>,
@@ -58,7 +58,7 @@ pub(crate) struct AssignmentState {
 }
 
 impl AssignmentState {
-    /// Whether this machine's own settings name a product that the node could not subscribe to.
+    /// Whether the node failed to subscribe to a product that this machine's own settings list.
     pub(crate) fn has_failed_product(&self) -> bool {
         !self.refused.is_empty()
     }
@@ -176,7 +176,7 @@ impl Engine {
         wanted.retain(|product, _| !gone.contains(product));
     }
 
-    /// Products that cannot start yet, because a product that they replace is still present.
+    /// Newly assigned products that must wait, because an old product that they replace has not been removed yet.
     pub(crate) fn pending_replacements(&self, view: &CatalogView) -> BTreeSet<Product> {
         let is_present = |old: &Product| {
             self.subscriptions.iter().any(|s| s.is_assigned && s.spec.product == *old)
@@ -254,8 +254,8 @@ impl Engine {
         }
     }
 
-    /// The products that this machine failed to install after their assignment, or to remove after it ended. Each comes
-    /// with its channel and the reason.
+    /// The assigned products that this machine failed to install, and the unassigned products that it failed to remove.
+    /// Each comes with its channel and the reason.
     pub fn assignment_errors(&self) -> impl Iterator<Item = (&Product, &Channel, &str)> {
         let pending = self.assigned.pending.iter();
         let coming =

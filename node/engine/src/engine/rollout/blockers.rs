@@ -43,8 +43,8 @@ fn blocker(node: &NodeRecord, now: Now) -> Option<&ClosedGate> {
 }
 
 impl BlockerTracker {
-    /// Updates a machine's blocker from the machine's record. `node` is `None` if the machine was removed from the
-    /// fleet.
+    /// Updates a machine's blocker (a local problem that prevents installs) from its record `node`. `node` is `None` if
+    /// the machine was removed from the fleet.
     pub(crate) fn update(&mut self, peer: &PeerId, node: Option<&NodeRecord>, now: Now) {
         let is_cleared = |known: &MachineBlocker| {
             known.absent_ms.is_some_and(|since| now.mono_ms.saturating_sub(since) >= CLEAR_DELAY_MS)
@@ -69,7 +69,7 @@ impl BlockerTracker {
 }
 
 impl Engine {
-    /// Raises an alarm for machines that have been unable to update for too long, once for each.
+    /// Raises an alarm for machines that have been blocked from updating for too long. Each machine is reported once.
     pub(crate) fn emit_blocker_alarms(&mut self) {
         let overdue = std::mem::take(&mut self.blockers.overdue);
         let name =

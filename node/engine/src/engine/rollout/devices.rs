@@ -6,7 +6,8 @@ use crate::engine::Engine;
 use crate::io::{DeviceKey, DeviceRecord, DeviceReport, Now, StoreEffect};
 
 impl Engine {
-    /// The install records of the devices that take their updates from this node through another update client.
+    /// The install records of devices, which are machines that get updates from this node with a client other than
+    /// Updraft.
     pub fn devices(&self) -> &BTreeMap<DeviceKey, DeviceRecord> {
         self.devices.records()
     }
@@ -18,8 +19,8 @@ impl Engine {
         }
     }
 
-    /// Records the result of a device's install. Seeds learn the result from this node's own status report, so all
-    /// devices of this node share one vote in an automatic halt.
+    /// Records the result of a device's install. This node reports the results of all its devices to the seeds as its
+    /// own, so the devices together count as one machine towards an automatic halt.
     pub(crate) fn device_reported(&mut self, report: &DeviceReport, now: Now) {
         let device = &report.device;
         if let Some(forgotten) = self.devices.evict_for(device, now.wall) {

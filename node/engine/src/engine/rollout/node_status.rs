@@ -30,7 +30,8 @@ use crate::transfer::wanted::DownloadStage;
 const INSTALL_DELAY_MS: (u64, u64) = (2_000, 60_000);
 /// Range of the delay before a node connects to its seed to report a status change other than an install.
 const CHANGE_DELAY_MS: (u64, u64) = (60_000, 1_800_000);
-/// Range of the interval at which a node connects to its seed although nothing changed.
+/// Minimum and maximum seconds between two check-ins. In a check-in, a node connects to its seed although it has no
+/// change to report.
 pub(crate) const CHECK_IN_INTERVAL_S: (i64, i64) = (18 * 3_600, 24 * 3_600);
 /// Length below which a session with a seed may have been cut off because the seed is overloaded. Reconnecting soon
 /// would prolong the overload.
@@ -192,7 +193,8 @@ impl Engine {
         }
     }
 
-    /// Sends this node's status to the seeds if a queued effect records the progress of an install.
+    /// Sends this node's status to the seeds if an install has progressed, that is, if a journal entry or a device
+    /// record is queued for saving.
     pub(crate) fn report_installs(&mut self, now: Now) {
         if self.has_install_effects() {
             self.send_status(now);

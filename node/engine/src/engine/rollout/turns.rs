@@ -51,7 +51,7 @@ enum OwnTurn {
     Granted,
 }
 
-/// The state of rolling updates: this machine's own turn and, on a seed, all granted turns.
+/// The state of rolling updates: this machine's own turn (its permission to install) and, on a seed, all granted turns.
 #[derive(Debug, Default)]
 pub(crate) struct TurnState {
     /// Whether any channel defines a rolling update group.
@@ -245,7 +245,8 @@ impl Engine {
         self.push(StoreEffect::SaveTurn { peer: peer.clone(), turn, number });
     }
 
-    /// Responds to the machine whose turn change has reached the disk. `number` is the sequence number of that change.
+    /// Tells a machine whether it has a turn, now that the grant or the end of its turn is saved to disk. `number` is
+    /// the sequence number of the saved change.
     pub(crate) fn turn_saved(&mut self, number: u64, now: Now) {
         let Some(peer) = self.turns.awaiting_save.remove(&number) else { return };
         let granted = self.turns.is_granted(&peer);

@@ -46,7 +46,7 @@ impl Engine {
         clock.check(now.wall)
     }
 
-    /// The first role whose expired metadata keeps this node from installing, and its expiry time; `None` if there is
+    /// The first TUF role whose metadata has expired and so blocks installs, with the expiry time; `None` if there is
     /// no such role.
     pub fn expired_role(&self, now: Now) -> Option<(RoleName, updraft_protocol::time::UtcTime)> {
         let trusted = &self.catalog.view()?.trusted;
@@ -90,7 +90,7 @@ impl Engine {
     }
 
     /// Marks the data directory of this seed as a restored copy. The seed does not know what was signed after the copy
-    /// was made, so it signs nothing until a peer has responded or the operator vouches for the metadata.
+    /// was made, so it signs nothing until a peer has responded or the operator confirms that the metadata is current.
     pub(crate) fn mark_restored(&mut self, now: Now) {
         let own = self.versions();
         self.distrust_revoked();

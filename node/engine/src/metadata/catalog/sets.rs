@@ -18,8 +18,8 @@ fn role_file(role: &RoleName, version: u64) -> String {
     format!("{version}.{}.json", role.file_stem())
 }
 
-/// Copies the unchanged roles that the metadata set `set` lacks from the older set `known`. They are missing because a
-/// new version of a delegating role drops all roles below it until they are verified again.
+/// Copies unchanged roles from the older metadata set `known` into `set`, if `set` lacks them. `set` can lack roles,
+/// because updating a role drops all roles that it delegates to until they are verified again.
 pub fn reuse_roles(set: &mut TrustedMetadata, known: &TrustedMetadata) {
     add_roles(set, |role, version| {
         let unchanged = known.role(role).filter(|role| role.version == version)?;

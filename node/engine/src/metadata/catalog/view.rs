@@ -51,7 +51,7 @@ pub struct CatalogView {
     pub patches: Vec<Arc<Patch>>,
     /// Every channel policy.
     pub channels: BTreeMap<(Product, Channel), Arc<ChannelPolicy>>,
-    /// The channel policy files, byte for byte as signed, by target path.
+    /// The exact signed bytes of each channel policy file, by target path.
     pub channel_files: BTreeMap<String, Arc<Vec<u8>>>,
     /// Signed targets that this node cannot use: each target path with the reason.
     pub refused: BTreeMap<String, String>,
@@ -134,8 +134,8 @@ impl CatalogView {
     ///
     /// # Errors
     ///
-    /// If this version of Updraft cannot read the policy. A caller that treated the channel as new would end its pause,
-    /// and offer yanked releases again.
+    /// If this version of Updraft cannot read the policy. Returning `None` would be unsafe: a caller would treat the
+    /// channel as new, and so end its pause and offer yanked releases again.
     pub(crate) fn policy(&self, product: &Product, channel: &Channel) -> Result<Option<&Arc<ChannelPolicy>>, String> {
         match self.refused.get_key_value(&channel.path(product)) {
             Some((path, reason)) => Err(format!("{path}: {reason}")),
@@ -208,7 +208,7 @@ impl CatalogView {
         Some(format!("the newest metadata of peers and web seeds expired {age} ago"))
     }
 
-    /// Version of the timestamp, 0 without one.
+    /// Version of the TUF timestamp; 0 if there is no timestamp.
     pub fn timestamp_version(&self) -> u64 {
         self.trusted.timestamp().map_or(0, |timestamp| timestamp.version)
     }

@@ -39,7 +39,7 @@ pub(super) struct PendingPush {
     /// Time at which the downloaded byte count `bytes` last changed.
     pub(super) progress_ms: u64,
     pub(super) bytes: u64,
-    /// Exact bytes of the role, once it is verified.
+    /// The pushed role metadata file, exactly as received. Set once the file is verified.
     pub(super) file: Vec<u8>,
     pub(super) release: Option<Arc<Release>>,
     pub(super) patches: Vec<Arc<Patch>>,

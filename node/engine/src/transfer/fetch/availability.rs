@@ -16,7 +16,7 @@ pub(super) struct PieceAvailability {
 /// The piece availability counters to which one neighbour's pieces contribute.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct PeerSupply {
-    /// Whether the neighbour's pieces count as available at all, because other nodes can get them from it.
+    /// Whether the neighbour's pieces count towards piece availability. False if other nodes cannot get pieces from it.
     pub(super) is_counted: bool,
     /// Whether the neighbour is at this node's site and responsive, so that its pieces count as available at the site.
     pub(super) is_near: bool,

@@ -27,7 +27,7 @@ pub struct ByteCounts {
     pub rejected: u64,
     /// Bytes uploaded to other nodes.
     pub sent: u64,
-    /// The bytes in `sent` that this node had not uploaded to any node before.
+    /// Bytes uploaded for the first time to any node: `sent` without repeats.
     pub sent_first: u64,
 }
 
@@ -78,13 +78,13 @@ pub(super) struct ByteAccount {
 }
 
 impl ByteAccount {
-    /// Counts the bytes of a newly stored block as `unproven`, until its piece is verified or rejected.
+    /// Counts the bytes of a newly stored block as `unverified`, until its piece is verified or rejected.
     pub(super) fn on_stored(&mut self, piece: u32, from: &PeerId, class: PeerClass, bytes: u64) {
         self.counts.unverified += bytes;
         self.parts.entry(piece).or_default().push(UnprovenBlock { from: from.clone(), class, bytes });
     }
 
-    /// Moves the bytes of a newly verified piece from `unproven` to the counters of their senders.
+    /// Moves the bytes of a newly verified piece from `unverified` to the counters of their senders.
     pub(super) fn on_verified(&mut self, piece: u32) {
         for UnprovenBlock { from, class, bytes } in self.parts.remove(&piece).unwrap_or_default() {
             self.counts.unverified -= bytes;

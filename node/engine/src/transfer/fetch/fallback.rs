@@ -58,7 +58,7 @@ impl WebSeedFallback {
         self.is_silent
     }
 
-    /// Whether the fallback is active, so that pieces may be requested from web seeds.
+    /// Whether the fallback to web seeds is active, so that pieces may be requested from them.
     pub(super) fn is_active(&self) -> bool {
         self.is_open
     }

@@ -117,8 +117,8 @@ impl SiteLocality {
         }
     }
 
-    /// Decides again whether to download from other sites, from what the neighbours hold and send now. `have` are the
-    /// pieces of this node.
+    /// Re-evaluates whether to download from other sites, based on the pieces that neighbours hold and their current
+    /// rates. `have` is the set of this node's pieces.
     pub(super) fn update(&mut self, peers: &BTreeMap<PeerId, PeerState>, have: &Bitmap, now_ms: u64) {
         self.updated_ms = now_ms;
         let is_mixed = peers.values().any(|peer| peer.class.is_near) && peers.values().any(|peer| peer.class.is_far());
@@ -241,16 +241,16 @@ impl SiteLocality {
         }
     }
 
-    /// Records that this node begins `piece` with a neighbour. A piece from another site is marked as fetched on behalf
-    /// of this site, unless it only serves as a rate probe.
+    /// Records that this node starts to download `piece` from a neighbour of this `class`. A piece from another site is
+    /// marked as fetched on behalf of this node's site, unless it is requested only to measure the rate.
     pub(super) fn on_begin(&mut self, class: PeerClass, piece: u32, near: u32) {
         if self.is_shared_link(class) && self.check_rules(class, piece, near).is_ok() {
             self.site_fetches.begin(piece);
         }
     }
 
-    /// Records that a block was requested from a neighbour. If the request was a rate probe, schedules the next probe
-    /// at twice the interval.
+    /// Records that a block was requested from a neighbour. If the request only measures the rate from other sites,
+    /// doubles the interval until the next such probe.
     pub(super) fn on_request(&mut self, class: PeerClass, piece: u32, near: u32, now_ms: u64) {
         if self.probe.is_due && class.is_far() && self.check_rules(class, piece, near).is_err() {
             let interval_ms = self.probe.interval_ms * 2;

@@ -21,7 +21,7 @@ pub(super) struct PeerState {
     pub(super) have: Bitmap,
     /// The neighbour still wants pieces of this artifact.
     pub(super) wants: bool,
-    /// Whether the neighbour's pieces count towards piece availability, because other nodes can get them from it.
+    /// Whether the neighbour's pieces count towards piece availability. False if other nodes cannot get pieces from it.
     pub(super) is_counted: bool,
     /// Blocks that were requested from the neighbour and have not arrived, each with the time of its request.
     pub(super) outstanding: BTreeMap<BlockRange, u64>,
@@ -147,8 +147,8 @@ impl PeerState {
         was_open
     }
 
-    /// Ends the request for `block`, which the neighbour failed to send, so the timer for an unresponsive neighbour
-    /// keeps running. Returns false if no such request was open.
+    /// Ends the request for `block`, which the neighbour failed to send. Does not reset the timer that detects an
+    /// unresponsive neighbour. Returns false if no such request was open.
     pub(super) fn on_block_refused(&mut self, block: BlockRange) -> bool {
         let was_open = self.outstanding.remove(&block).is_some();
         if was_open {
@@ -171,7 +171,7 @@ impl PeerState {
         self.last_arrival_ms = now_ms;
     }
 
-    /// Suspends requests to the neighbour until this time.
+    /// Suspends requests to the neighbour until `until_ms`.
     pub(super) fn back_off(&mut self, until_ms: u64) {
         self.retry_at_ms = self.retry_at_ms.max(until_ms);
     }

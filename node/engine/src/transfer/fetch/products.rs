@@ -12,8 +12,8 @@ use super::transfer::ArtifactTransfer;
 use super::{PieceScheduler, TransferLink};
 
 impl TransferLink {
-    /// Whether this neighbour's ticket permits a product of the artifact. An artifact that no metadata lists may belong
-    /// to any product, so only unrestricted neighbours may receive it.
+    /// Whether this neighbour's ticket permits at least one product that the artifact belongs to. An artifact that no
+    /// metadata lists could belong to any product, so it requires a ticket for all products.
     pub(super) fn has_access(&self, transfer: &ArtifactTransfer) -> bool {
         self.products.is_empty() || !self.products.is_disjoint(&transfer.products)
     }

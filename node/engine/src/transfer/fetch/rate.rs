@@ -15,8 +15,8 @@ pub(crate) struct RateEstimator {
 }
 
 impl RateEstimator {
-    /// Creates an estimator for a link whose window is sized by the estimate. The estimate rises quickly, because
-    /// otherwise a small window would keep a fast link slow.
+    /// Creates an estimator for sizing a link's window (its bytes in flight). The estimate rises quickly, because a
+    /// window that is too small would keep a fast link slow.
     pub(crate) fn for_link() -> Self {
         Self { rises_fast: true, ..Self::default() }
     }

@@ -62,12 +62,14 @@ impl SiteFetches {
         self.rank
     }
 
-    /// Time at which another node of this site last announced that it downloads a piece.
+    /// Time of the last fetch intent from another node of this site: an announcement that it is downloading a piece
+    /// from another site.
     pub(super) fn last_intent_ms(&self) -> u64 {
         self.announced_ms
     }
 
-    /// Records that this node starts to download `piece` from another site, and queues the fetch intent.
+    /// Records that this node starts to download `piece` from another site, and queues a fetch intent that announces
+    /// the download to its own site.
     pub(super) fn begin(&mut self, piece: u32) {
         self.own.insert(piece);
         self.unsent.push(QueuedIntent { rank: self.rank, piece, from: None });
@@ -88,7 +90,8 @@ impl SiteFetches {
         now_ms >= self.repeated_ms + Tuning::RETRY_MS
     }
 
-    /// Queues this node's fetch intents again for `pieces`, which are still in flight from other sites.
+    /// Queues this node's fetch intents (announcements of downloads from other sites) again for `pieces`, which are
+    /// still in flight.
     pub(super) fn repeat(&mut self, pieces: &BTreeSet<u32>, now_ms: u64) {
         self.repeated_ms = now_ms;
         self.repeats = 0;
@@ -125,7 +128,8 @@ impl SiteFetches {
         self.by_others.remove(&piece);
     }
 
-    /// Whether another node of the site announced, at `since_ms` or later, that it downloads a piece.
+    /// Whether another node of this site announced, at `since_ms` or later, that it is downloading `piece` from another
+    /// site.
     pub(super) fn is_claimed(&self, piece: u32, since_ms: u64) -> bool {
         self.by_others.get(&piece).is_some_and(|announced_ms| *announced_ms >= since_ms)
     }
@@ -153,13 +157,13 @@ impl SiteFetches {
         }
     }
 
-    /// Whether no fetch intent is waiting to be sent.
+    /// Whether no fetch intent (announcement of a download from another site) is waiting to be sent.
     pub(super) fn is_queue_empty(&self) -> bool {
         self.unsent.is_empty()
     }
 
-    /// Returns the queued fetch intents for `peer`, as pairs of the downloading node's rank and its pieces. Leaves out
-    /// pieces that `peer` holds or announced itself.
+    /// Returns the queued fetch intents (announcements of downloads from other sites) for `peer`. Each pairs the
+    /// downloading node's rank with its pieces. Leaves out pieces that `peer` holds or announced itself.
     pub(super) fn intents_for(&self, peer: &PeerId, holds: impl Fn(u32) -> bool) -> Vec<(u32, Vec<u32>)> {
         let of_one = |intents: &[QueuedIntent]| {
             let is_news = |intent: &&QueuedIntent| intent.from.as_ref() != Some(peer) && !holds(intent.piece);

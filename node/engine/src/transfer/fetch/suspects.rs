@@ -28,7 +28,8 @@ struct CorruptPiece {
     failures: usize,
 }
 
-/// Reliability of a neighbour as the source of a piece that was corrupt. Variants are ordered from best to worst.
+/// Reliability of a neighbour as a source for downloading a corrupt piece again. Variants are ordered from best to
+/// worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum SourceReliability {
     Uninvolved,
@@ -99,7 +100,7 @@ impl SuspectTracker {
         self.strikes.get(peer).is_some_and(|strikes| *strikes >= Tuning::MAX_STRIKES)
     }
 
-    /// Reliability of a neighbour as the source of a piece.
+    /// Reliability of `peer` as a source for downloading the corrupt `piece` again.
     pub(super) fn reliability(&self, piece: u32, peer: &PeerId) -> SourceReliability {
         match self.pieces.get(&piece) {
             Some(corrupt) if corrupt.timed_out.contains(peer) => SourceReliability::TimedOut,

@@ -187,9 +187,8 @@ impl ArtifactTransfer {
         self.peers.entry(seed.clone()).or_insert(state);
     }
 
-    /// Records that `peer` pushed the artifact to this node, and stops counting its pieces as available. Otherwise no
-    /// piece would be rare enough for super-seeding to reveal it, and all peers would wait for a machine that most of
-    /// them cannot reach.
+    /// Records that `peer` pushed the artifact to this node, and stops counting its pieces as available. Super-seeding
+    /// reveals only rare pieces, so it would otherwise reveal none, although most peers cannot reach `peer`.
     pub(super) fn add_pusher(&mut self, peer: &PeerId) {
         let is_added = self.pushers.len() < Tuning::MAX_REMEMBERED && self.pushers.insert(peer.clone());
         if is_added && let Some(state) = self.peers.get_mut(peer) {
@@ -237,8 +236,8 @@ impl ArtifactTransfer {
         self.fallback.restart(now_ms);
     }
 
-    /// Pauses requests to all neighbours except those for which `is_exempt` is true. Requests to exempt neighbours do
-    /// not wait for the paused ones.
+    /// Pauses requests to all neighbours except those for which `is_exempt` is true. Blocks can then be requested from
+    /// exempt neighbours without waiting for the paused ones.
     pub(super) fn pause(&mut self, is_exempt: impl Fn(&PeerId) -> bool, now_ms: u64) {
         self.reset_silence(now_ms);
         for (_, state) in self.peers.iter_mut().filter(|(peer, _)| !is_exempt(peer)) {

@@ -10,8 +10,8 @@ impl Tuning {
     pub(super) const FIRST_WINDOW_BYTES: u64 = 64 * 1024;
     /// Maximum window (bytes in flight): enough for 1 Gbit/s at a delay of 130 ms.
     pub(super) const MAX_WINDOW_BYTES: u64 = 16 * 1024 * 1024;
-    /// Queueing time that a window allows on top of the link's delay. A request ties its block to one neighbour, so a
-    /// short queue lets a piece be requested from the neighbour that has it first.
+    /// Time that requests may queue at a neighbour, added to the link's delay when sizing the request window. Kept
+    /// short, because a queued block cannot be requested from another neighbour that could send it sooner.
     pub(super) const QUEUE_MS: u64 = 60;
     /// Maximum link delay used to size a window. Any longer delay is time in a queue, which a larger window would only
     /// fill.
@@ -28,17 +28,17 @@ impl Tuning {
 impl Tuning {
     /// Lowest rate that is assumed for a neighbour, in bytes per second.
     pub(super) const MIN_RATE: u64 = 16 * 1024;
-    /// A neighbour that sends nothing for this long counts as stalled, and is no longer waited for. A link counts as
-    /// saturated if one block takes this long to arrive.
+    /// Wait for a block after which a transfer counts as stalled. The neighbour is then no longer waited for, and a
+    /// link to other sites counts as saturated.
     pub(super) const STALL_TIMEOUT_MS: u64 = 1_500;
-    /// Base timeout of a block request, to which [`Self::LATE_FACTOR`] times the expected queueing time is added. Also
-    /// the minimum time saving for moving a request to a faster neighbour, because the block may be in flight already
-    /// and would arrive twice. Also the time after which a seed reveals a piece to another neighbour.
+    /// Base timeout of a block request. The full timeout adds [`Self::LATE_FACTOR`] times the expected queueing time.
+    /// Moving a request to a faster neighbour must save at least this much time, because the block may arrive twice. A
+    /// seed also waits at least this long before it reveals a piece to another neighbour.
     pub(super) const BLOCK_TIMEOUT_MS: u64 = 2 * Self::STALL_TIMEOUT_MS;
     /// Multiple of the expected time after which a block, or the announcement of a piece, counts as late.
     pub(super) const LATE_FACTOR: u64 = 4;
-    /// Time without requests to a neighbour that was late, or did not have a piece that it announced. Also the time
-    /// that a node without any neighbours waits before it uses a web seed.
+    /// Pause in requests to a neighbour that was late, or lacked a piece that it announced. A node without neighbours
+    /// also waits this long before it uses a web seed.
     pub(super) const BACKOFF_MS: u64 = 2 * Self::RETRY_MS;
     /// Interval after which a refused request or a fetch intent is repeated.
     pub(super) const RETRY_MS: u64 = 1_000;
@@ -75,15 +75,15 @@ impl Tuning {
     /// Maximum interval between two batches of piece announcements to a neighbour. Announcements are batched because
     /// waking a neighbour for each piece costs more than it gains.
     pub(super) const ANNOUNCE_INTERVAL_MS: u64 = 50;
-    /// Divisor of a download's age that caps the interval between piece announcements. Early announcements must be
-    /// prompt, because a small artifact has spread after 50 ms.
+    /// Divisor for the interval between piece announcements: the interval is at most the time since the download began,
+    /// divided by this number. Early announcements must be prompt, because a small artifact spreads within 50 ms.
     pub(super) const ANNOUNCE_DIVISOR: u64 = 16;
 }
 
 /// Neighbours at the same site.
 impl Tuning {
-    /// Rate within a site, in bytes per second, that justifies one more node downloading from other sites. So pieces
-    /// arrive no faster than they can spread within the site.
+    /// Transfer rate within a site, in bytes per second, that is required for each additional node that downloads from
+    /// other sites. Keeps pieces from arriving faster than they can spread within the site.
     pub(super) const RATE_PER_FETCHER: u64 = 256 * 1024;
     /// Maximum number of nodes of one site that download from other sites at once. With more nodes, more pieces arrive
     /// twice.
@@ -92,16 +92,16 @@ impl Tuning {
 
 /// Super-seeding.
 impl Tuning {
-    /// Amount of data that super-seeding reveals at once, as milliseconds of upload time. A shorter time would not show
-    /// a neighbour's speed, because it may have waited for other neighbours.
+    /// Size of the batch of pieces that super-seeding reveals at once, in milliseconds of upload time. A smaller batch
+    /// would be too short to measure a neighbour's speed.
     pub(super) const REVEAL_MS: u64 = 300;
     /// Number of pieces that super-seeding reveals at once to a new neighbour.
     pub(super) const FIRST_PIECES: u64 = 2;
-    /// Time without a piece from other peers after which a seed's neighbour counts as isolated. Also the download time
-    /// above which it is worth requesting a block to measure the rate from other sites.
+    /// Time without a piece from other peers after which a seed treats a neighbour as isolated. Site locality reuses
+    /// this value: if a download is expected to take longer, the node measures the rate from other sites.
     pub(super) const ISOLATION_TIMEOUT_MS: u64 = 30_000;
-    /// Multiple of the fastest neighbour's time for a piece above which a neighbour counts as slow. Also the multiple
-    /// of a saturated link's delay for which the nodes of a site wait.
+    /// Factor by which a neighbour must be slower than the fastest one to count as slow. Site locality reuses this
+    /// factor: a node waits up to this many times a saturated link's delay before adding requests to it.
     pub(super) const SLOW_FACTOR: u64 = 8;
     /// Number of pieces over which a neighbour's download time is averaged.
     pub(super) const MEAN_SAMPLES: u64 = 8;

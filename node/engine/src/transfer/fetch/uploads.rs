@@ -107,8 +107,8 @@ impl UploadScheduler {
         true
     }
 
-    /// Cancels the upload of a block. If the block was already passed to the network, returns the artifact handle that
-    /// was passed with it.
+    /// Cancels the upload of a block. Returns the upload's artifact handle if the block was already passed to the
+    /// network, and otherwise `None`.
     pub(super) fn cancel(&mut self, peer: &PeerId, artifact: &Digest, block: BlockRange) -> Option<u32> {
         let queue = self.queues.get_mut(peer)?;
         let is_same = |upload: &BlockUpload| upload.artifact == *artifact && upload.block == block;

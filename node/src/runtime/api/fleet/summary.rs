@@ -60,7 +60,8 @@ pub(super) fn reasons(kinds: &StatusCounts) -> Vec<ReasonRow> {
     reasons
 }
 
-/// The cumulative number of installs over time, reduced to a few points.
+/// Turns install counts per time into points for a chart of cumulative installs. The result is thinned out to about
+/// `MAX_POINTS` points.
 pub(super) fn install_curve(installed: &BTreeMap<UtcTime, u64>) -> Vec<(UtcTime, u64)> {
     let all: u64 = installed.values().sum();
     let step = all.div_ceil(MAX_POINTS).max(1);

@@ -40,8 +40,8 @@ impl InstallWorker {
         });
     }
 
-    /// Clears the record of the pre-install hook's refusals when a release starts, with or without the hook's approval.
-    /// The hook may then delay the next release for the full time.
+    /// Forgets that the pre-install hook has refused installs, so that it may postpone the next release for the maximum
+    /// time again. Called whenever a release starts, even without the hook's approval.
     pub(super) fn forget_refusal(&self) {
         refused_since(&self.storage.state, &self.directory, "", 0, wall_clock());
     }

@@ -9,7 +9,7 @@ use crate::installer;
 use crate::store::state::StateError;
 
 impl InstallWorkers {
-    /// Registers a subscription's settings for data that persists across the releases in its install directory.
+    /// Registers a subscription's `shared` setting, which lists the data that is kept from one release to the next.
     pub(crate) fn register_shared(&mut self, subscription: &SubscriptionConfig) {
         let directory = subscription.directory.clone();
         self.shared.extend(directory.map(|directory| (directory, subscription.shared.clone())));

@@ -46,7 +46,7 @@ pub(crate) struct LifetimeTraffic {
 }
 
 impl LifetimeTraffic {
-    /// Continues from the totals that earlier runs saved.
+    /// Loads the traffic totals that earlier runs of the node saved.
     pub(crate) fn restore(state: &StateDb) -> Self {
         let before = state.fact(KEY).unwrap_or_else(|error| {
             tracing::warn!(%error, "the traffic totals of earlier runs cannot be read");

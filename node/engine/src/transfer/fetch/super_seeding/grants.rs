@@ -12,7 +12,8 @@ use crate::transfer::fetch::tuning::Tuning;
 const WIRE_PERCENT: u64 = 105;
 
 impl SuperSeeding {
-    /// Whether the egress budget allows sending a piece again. Counts the bytes that are sent, revealed or promised.
+    /// Whether the seed's upload limit for this artifact (egress budget) allows sending a piece again. Revealed pieces
+    /// and accepted requests count as already sent.
     pub(super) fn within_budget(&self, context: &SeedingContext<'_>) -> bool {
         let Some(percent) = context.uplink.budget_percent else { return true };
         let open = self.open * u64::from(context.manifest.piece_length());
@@ -20,8 +21,8 @@ impl SuperSeeding {
         u128::from(spent) * u128::from(WIRE_PERCENT) < u128::from(context.manifest.length()) * u128::from(percent)
     }
 
-    /// Whether no neighbour has `piece` or is getting it from this node. Another seed counts as having the piece only
-    /// after this node has also sent it once.
+    /// Whether this node is the only source of `piece`: no neighbour has it or is getting it from this node. Other
+    /// seeds count as sources only after this node has sent the piece once.
     pub(super) fn is_only_source(&self, piece: u32, context: &SeedingContext<'_>) -> bool {
         let is_out = |index| context.sent_bytes.of(index) >= u64::from(context.manifest.length_of(index));
         let has_left = context.manifest.index(piece).is_some_and(is_out);
@@ -34,9 +35,9 @@ impl SuperSeeding {
         now_ms.saturating_sub(recipient.last_have_ms) >= self.pace.timeout_ms(Tuning::STALL_TIMEOUT_MS)
     }
 
-    /// Returns the neighbours that seem to reach only this node, and so cannot pass pieces on. If the neighbour
-    /// `waiting` has long received no piece, the result includes all neighbours that got bytes from this node and none
-    /// from other peers.
+    /// Returns the neighbours that seem to be connected only to this node, and so cannot pass pieces on. If the
+    /// neighbour `waiting` has received no piece for a long time, also returns every other neighbour that has so far
+    /// got data only from this node.
     pub(super) fn dead_ends(&self, waiting: &SeedRecipient, now_ms: u64) -> Vec<(&PeerId, &SeedRecipient)> {
         let starves = self.is_starving(waiting, now_ms);
         let is_dead_end = |recipient: &SeedRecipient| match recipient.reach {

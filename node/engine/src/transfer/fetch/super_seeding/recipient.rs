@@ -69,7 +69,8 @@ pub(super) struct SeedRecipient {
     pub(super) response: ResponseTime,
     /// Time at which the neighbour last announced a piece, or began to want pieces.
     pub(super) last_have_ms: u64,
-    /// Time at which the neighbour last announced a piece that it got from another peer, or else began to want pieces.
+    /// Time at which the neighbour last announced a piece that it got from another peer. Initially the time at which it
+    /// began to want pieces.
     pub(super) peer_piece_ms: u64,
     pub(super) reach: PeerReach,
     pub(super) sent: SentBytes,
@@ -108,8 +109,8 @@ impl SeedRecipient {
         self.response = ResponseTime::default();
     }
 
-    /// Whether the bytes sent or promised to this neighbour add up to the whole piece, or it once had the whole
-    /// artifact.
+    /// Whether the neighbour is assumed to have the piece `index`: all its bytes were sent or promised to the
+    /// neighbour, or the neighbour once had the whole artifact.
     pub(super) fn got_piece(&self, manifest: &Manifest, index: PieceIndex) -> bool {
         self.had_all || self.bytes_of(manifest, index) >= u64::from(manifest.length_of(index))
     }
@@ -123,8 +124,9 @@ impl SeedRecipient {
         self.sent.of(index) + due.map(|(block, _)| u64::from(block.length)).sum::<u64>()
     }
 
-    /// Whether the neighbour was sent or promised twice the artifact's length. From then on, neither a revealed piece
-    /// nor isolation justifies sending it more: one copy may be lost or corrupt, but hardly two.
+    /// Whether the bytes sent or promised to the neighbour amount to two copies of the artifact. One copy may be lost
+    /// or corrupt, but hardly two, so the neighbour then gets no more data for being isolated or for having a piece
+    /// revealed.
     pub(super) fn had_two_copies(&self, manifest: &Manifest) -> bool {
         self.bytes() >= 2 * manifest.length()
     }

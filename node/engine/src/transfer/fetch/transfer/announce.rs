@@ -10,8 +10,8 @@ use super::ArtifactTransfer;
 use crate::transfer::fetch::tuning::Tuning;
 
 impl ArtifactTransfer {
-    /// The pieces of this node that are announced to `peer`. Super-seeding hides no pieces from a neighbour that may
-    /// send pieces that this node lacks.
+    /// The pieces of this node that are announced to `peer`. Super-seeding hides some pieces, except from a `peer` that
+    /// this node may itself download from.
     pub(in crate::transfer::fetch) fn visible_to(&self, peer: &PeerId, is_seed: bool) -> Bitmap {
         let reveals = || is_seed || self.peers.get(peer).is_some_and(|state| !state.wants);
         let is_source = self.is_active() && reveals();
@@ -21,9 +21,8 @@ impl ArtifactTransfer {
         }
     }
 
-    /// Queues the announcement of a verified piece for neighbours that lack it, unless this node is revealing pieces
-    /// one by one. Neighbours that may be super-seeding always get the announcement, because a seed watches how its
-    /// pieces spread.
+    /// Queues the announcement of a verified `piece` to the neighbours that lack it, unless this node is super-seeding.
+    /// Neighbours that may themselves be super-seeding are always notified, because they track how their pieces spread.
     pub(in crate::transfer::fetch) fn announce_piece(&mut self, piece: u32) {
         let reveals = self.super_seeding.as_ref().is_some_and(|super_seeding| !super_seeding.serves_all());
         for state in self.peers.values_mut() {

@@ -38,15 +38,16 @@ impl ArtifactTransfer {
         redundant
     }
 
-    /// Whether the store's report on `block` is stale: its piece has failed verification since download attempt number
-    /// `attempt`. Reports may arrive in another order than the store wrote the blocks.
+    /// Whether the store's result for `block` is stale: `attempt` is a download attempt of its piece that has already
+    /// failed verification. This can happen because the store's results may arrive out of order.
     pub(in crate::transfer::fetch) fn is_stale(&self, block: BlockRange, attempt: u32) -> bool {
         let piece = self.manifest.piece_at(block.offset);
         piece.and_then(|piece| self.rejections.get(&piece.get())).is_some_and(|times| attempt < *times)
     }
 
-    /// Counts a block as rejected bytes, because its piece failed verification before the store reported the block.
-    /// Ends no request: the old one ended with the piece, and there may be a new one by now.
+    /// Counts the bytes of a stale block as rejected. A block is stale if its piece failed verification before the
+    /// store reported the block. Leaves requests alone, because an open request for the block would belong to a new
+    /// attempt.
     pub(in crate::transfer::fetch) fn count_stale(&mut self, block: BlockRange) {
         self.bytes.counts.rejected += u64::from(block.length);
     }

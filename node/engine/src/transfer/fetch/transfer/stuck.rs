@@ -9,7 +9,7 @@ use crate::transfer::fetch::tuning::Tuning;
 
 impl ArtifactTransfer {
     /// Frees pieces that are reserved for a silent neighbour, and restarts unfinished pieces that have no open request.
-    /// The store drops those blocks of a restarted piece that it already has.
+    /// Restarting may download stored blocks again, which the store drops as duplicates.
     pub(super) fn free_stuck(&mut self, now_ms: u64) {
         if !self.is_active() {
             return;
