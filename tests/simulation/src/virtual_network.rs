@@ -16,6 +16,8 @@ use updraft_protocol::meta::{MetaFile, MetaResponse};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::BlockRange;
 
+use self::runtime::RuntimeModel;
+pub use self::runtime::{Observation, ObservedEvent};
 use self::stored::{EngineStart, StoredState};
 use crate::disk;
 use crate::piece_store::{self, PieceStore};
@@ -28,6 +30,7 @@ mod channels;
 mod control;
 mod installs;
 mod members;
+mod runtime;
 mod stored;
 
 /// The wall clock at virtual time zero.
@@ -72,6 +75,8 @@ struct VirtualNode {
     files: BTreeMap<MetaFile, Vec<u8>>,
     artifacts: BTreeMap<Digest, StoreModel>,
     online: bool,
+    /// The machine has no power, so its engine gets no input.
+    is_off: bool,
     /// The node is on the far side of a network partition.
     is_partitioned: bool,
     events: Vec<(u64, NodeEvent)>,
@@ -90,9 +95,12 @@ pub struct VirtualNetwork {
     /// Days by which the wall clock was advanced beyond virtual time.
     skipped_days: i64,
     records: bool,
+    /// Set by [`VirtualNetwork::with_runtime`].
+    runtime: Option<RuntimeModel>,
 }
 
-fn peer_id(index: usize) -> PeerId {
+/// The identity of the node with this index, even before it is added.
+pub fn peer_id(index: usize) -> PeerId {
     let digest = Digest::of(format!("node {index}").as_bytes());
     PeerId::from_bytes(digest.as_bytes()).expect("32 bytes")
 }
@@ -150,6 +158,9 @@ impl VirtualNetwork {
     }
 
     fn input(&mut self, index: usize, input: Input) {
+        if self.nodes[index].is_off {
+            return;
+        }
         let now = self.now();
         let recorded = self.records.then(|| input.clone());
         let node = &mut self.nodes[index];
@@ -186,6 +197,7 @@ impl VirtualNetwork {
 
     fn apply_effects(&mut self, index: usize, effects: Vec<Effect>) {
         for effect in effects {
+            self.observe(index, &effect);
             match effect {
                 Effect::Swarm(effect) => self.swarm(index, effect),
                 Effect::Store(effect) => self.store(index, effect),
@@ -202,7 +214,8 @@ impl VirtualNetwork {
                 Effect::Grant { peer, grant } => self.grant(index, &peer, &grant),
                 Effect::Subscribe { product, channel } => self.subscribe(index, &product, channel),
                 Effect::Journal(line) => self.nodes[index].stored.journal(&line),
-                Effect::Hold(_) | Effect::Push(_) | Effect::Halt { .. } | Effect::Resign | Effect::RenewIdentity => {}
+                Effect::Hold(change) => self.nodes[index].stored.hold(&change),
+                Effect::Push(_) | Effect::Halt { .. } | Effect::Resign | Effect::RenewIdentity => {}
                 Effect::Refused(refusal) => panic!("node {index} refuses: {refusal}"),
             }
         }

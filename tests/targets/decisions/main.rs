@@ -3,6 +3,7 @@
 mod assigned;
 mod members;
 mod memory;
+mod model;
 mod patches;
 mod policy;
 mod pushes;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use updraft_engine::io::Input;
+use updraft_engine::io::{CommandRefusal, Input};
 use updraft_engine::metadata::catalog::CatalogView;
 use updraft_engine::publish::draft::MetadataDraft;
 use updraft_engine::publish::policy::{Change, apply};
@@ -13,6 +13,7 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::Manifest;
 use updraft_protocol::meta::MetaFile;
 use updraft_protocol::names::Channel;
+use updraft_protocol::rollout::RolloutSchedule;
 
 use super::{StoreModel, VirtualNetwork};
 use crate::piece_store::PieceStore;
@@ -43,11 +44,16 @@ impl VirtualNetwork {
     /// # Panics
     /// If the seed refuses it.
     pub fn push(&mut self, version: &str, bytes: &[u8]) -> Digest {
+        self.push_with_rollout(version, bytes, None)
+    }
+
+    /// Like [`VirtualNetwork::push`], but the release may have stages of its own.
+    pub fn push_with_rollout(&mut self, version: &str, bytes: &[u8], rollout: Option<&RolloutSchedule>) -> Digest {
         let (release, manifest) = release("app", version, bytes);
         self.nodes[0].files.insert(MetaFile::Manifest { sha256: release.manifest.sha256 }, manifest.encode());
         self.pack(manifest);
         let (view, now, channel) = (self.seed_view(), self.wall(), Channel::stable());
-        let new = NewRelease { release: &release, patches: &[], channel: &channel, rollout: None };
+        let new = NewRelease { release: &release, patches: &[], channel: &channel, rollout };
         let role = pushed::sign(&product(), Some(new), &[], &view, &self.keys, now).expect("signed in memory");
         let (signed, _) = pushed::accept(&role.push, &role.file, &view, &self.keys, now).expect("it may be published");
         self.apply_signed(signed);
@@ -59,11 +65,23 @@ impl VirtualNetwork {
     /// # Panics
     /// If the seed refuses it.
     pub fn change_channel(&mut self, change: &Change) {
+        self.try_change_channel(change).expect("it makes sense");
+    }
+
+    /// Like [`VirtualNetwork::change_channel`], but the seed may refuse.
+    ///
+    /// # Errors
+    /// The refusal of the seed.
+    ///
+    /// # Panics
+    /// If signing in memory fails, which would be a bug.
+    pub fn try_change_channel(&mut self, change: &Change) -> Result<(), CommandRefusal> {
         let (view, now, channel) = (self.seed_view(), self.wall(), Channel::stable());
-        let changed = apply(&view, &product(), &channel, change, now).expect("it makes sense");
+        let changed = apply(&view, &product(), &channel, change, now)?;
         let mut draft = MetadataDraft::of(&view, now);
         draft.set_channel(&product(), &channel, &changed.policy);
         self.apply_signed(draft.sign(&self.keys).expect("signed in memory"));
+        Ok(())
     }
 
     /// Has the seed sign its current metadata again, as it does every few hours.

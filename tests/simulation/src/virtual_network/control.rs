@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rand::RngExt as _;
-use updraft_engine::io::{EventKind, Input, NodeEvent, Now, OperatorCommand};
+use updraft_engine::io::{CommandRefusal, Effect, EventKind, Input, NodeEvent, Now, OperatorCommand};
 use updraft_engine::{Engine, EngineConfig, SigningReadiness};
 use updraft_protocol::manifest::Manifest;
 use updraft_protocol::ticket::Ticket;
@@ -28,6 +28,7 @@ impl VirtualNetwork {
             keys: TestKeys::default(),
             skipped_days: 0,
             records: false,
+            runtime: None,
         }
     }
 
@@ -55,6 +56,20 @@ impl VirtualNetwork {
     /// Gives an operator's command to a node.
     pub fn command(&mut self, index: usize, command: OperatorCommand) {
         self.input(index, Input::Operator(command));
+    }
+
+    /// Like [`VirtualNetwork::command`], but the node may refuse. The command is not recorded.
+    ///
+    /// # Errors
+    /// The refusal of the node.
+    pub fn try_command(&mut self, index: usize, command: OperatorCommand) -> Result<(), CommandRefusal> {
+        let now = self.now();
+        let effects = self.nodes[index].engine.handle(Input::Operator(command), now);
+        if let [Effect::Refused(refusal)] = effects.as_slice() {
+            return Err(refusal.clone());
+        }
+        self.apply_effects(index, effects);
+        Ok(())
     }
 
     /// The time that engines receive with their inputs.
@@ -132,13 +147,16 @@ impl VirtualNetwork {
             address: address(index),
             artifacts: BTreeMap::new(),
             online: true,
+            is_off: false,
             is_partitioned: false,
             events: Vec::new(),
         });
         self.by_id.insert(id, index);
         self.simulator.attach(LINK);
         let jitter_us = self.simulator.rng.random_range(0..TICK_MS * 1_000);
-        self.simulator.schedule(jitter_us, index, Input::Tick);
+        if self.runtime.is_none() {
+            self.simulator.schedule(jitter_us, index, Input::Tick);
+        }
         self.apply_effects(index, effects);
         index
     }

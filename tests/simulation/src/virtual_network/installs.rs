@@ -3,8 +3,8 @@
 use semver::Version;
 use updraft_engine::install::{Recovered, Subscription, SubscriptionSpec};
 use updraft_engine::io::{
-    ActivationSettings, AttemptOutcome, HealthPolicy, HealthProbe, Input, InstallEffect, InstallResponse, JournalEntry,
-    LiveSettings,
+    ActivationSettings, AttemptOutcome, HealthPolicy, HealthProbe, HoldChange, Input, InstallEffect, InstallResponse,
+    JournalEntry, LiveSettings, TreeInspection,
 };
 use updraft_protocol::node_status::Labels;
 
@@ -28,6 +28,12 @@ fn with_probation() -> ActivationSettings {
     ActivationSettings { health: Some(health), max_attempts: 100, ..ActivationSettings::default() }
 }
 
+/// The version in the name of a tree below `releases/`.
+pub(super) fn version_of(release_dir: &str) -> Version {
+    let (version, _digest) = release_dir.rsplit_once('-').expect("a version and a digest");
+    version.parse().expect("a version")
+}
+
 impl StoredState {
     /// Writes a journal entry of a directory, and applies its outcome.
     pub(super) fn journal(&mut self, line: &JournalEntry) {
@@ -39,6 +45,15 @@ impl StoredState {
             install.quarantine.extend(quarantine.clone());
         }
         install.journal = Some(line.clone());
+    }
+
+    /// Saves a change of a directory's holds.
+    pub(super) fn hold(&mut self, change: &HoldChange) {
+        let holds = &mut self.installs.entry(change.directory.clone()).or_default().holds;
+        match &change.reason {
+            Some(reason) => holds.add(change.version.as_ref(), reason),
+            None => holds.lift(change.version.as_ref()),
+        };
     }
 
     /// The install state that a node recovers when it starts.
@@ -88,6 +103,11 @@ impl VirtualNetwork {
         self.nodes[index].engine.subscriptions().iter().any(Subscription::is_busy)
     }
 
+    /// The version that the link `current` points at on a node's disk, whatever its engine believes.
+    pub fn version_on_disk(&self, index: usize) -> Option<Version> {
+        self.nodes[index].stored.installs.values().find_map(|install| install.current.as_deref()).map(version_of)
+    }
+
     pub(super) fn install(&mut self, index: usize, directory: String, effect: InstallEffect) {
         let output = String::new();
         let kept = &mut self.nodes[index].stored;
@@ -115,6 +135,9 @@ impl VirtualNetwork {
             InstallEffect::Remove { .. } => {
                 kept.installs.remove(&directory);
                 InstallResponse::Removed { result: Ok(Vec::new()) }
+            }
+            InstallEffect::Inspect { release_dir } if self.runtime.is_some() => {
+                InstallResponse::Inspected { release_dir, found: TreeInspection::default() }
             }
             InstallEffect::Inspect { .. } | InstallEffect::Discard { .. } | InstallEffect::Collect { .. } => return,
         };

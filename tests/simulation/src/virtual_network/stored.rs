@@ -116,7 +116,7 @@ impl VirtualNetwork {
         let node = &mut self.nodes[index];
         node.stored.clone_from(&start.stored);
         (node.engine, node.start, node.log) = (engine, start, Vec::new());
-        node.online = true;
+        (node.online, node.is_off) = (true, false);
         self.apply_effects(index, effects);
         self.input(index, Input::Restore(Box::new(SavedState { nodes, turns, is_copy, ..SavedState::default() })));
     }
