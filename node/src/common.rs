@@ -1,5 +1,4 @@
-//! Helpers and formats that several I/O modules (shells) share. This module imports no shell, nor the runtime or the
-//! command line.
+//! Helpers and formats that several shells use.
 
 pub(crate) mod admission;
 pub(crate) mod atomic;

@@ -192,6 +192,14 @@ mod tests {
         stop.cancel();
     }
 
+    #[tokio::test]
+    async fn a_bug_report_keeps_the_status_of_a_failed_command_and_not_its_output() {
+        let command = ["sh", "-c", "echo s3cret; exit 3"].map(str::to_owned);
+        let error = execute(&command, Path::new("/"), &alarm(1)).await.expect_err("it fails");
+        let redacted = crate::common::redact::redact(&error);
+        assert!(error.contains("s3cret") && redacted.contains('3') && !redacted.contains("s3cret"), "{redacted}");
+    }
+
     /// The targets of the examples in `docs/how-to/get-alarms.md`.
     fn examples(change: impl Fn(&str) -> String) -> Vec<NotifyTarget> {
         const DOCS: &str = include_str!("../../docs/how-to/get-alarms.md");

@@ -8,9 +8,9 @@ use updraft_tests::process::{plain, until, write};
 
 use super::{GOOD, InstallFixture, PROGRAM, is_rolled_back};
 
-/// Settings with a password in each place where an operator may put one. The health check and a notifier print it.
+/// Settings with a password in each place where an operator may put one. The health check prints it.
 const NOTIFY: &str = r#"
-notify = [{ url = "http://127.0.0.1:1/hooks/s3cret" }, { command = ["sh", "-c", "echo s3cret; exit 3"] }]"#;
+notify = [{ url = "http://127.0.0.1:1/hooks/s3cret" }, { command = ["true", "s3cret"] }]"#;
 const COMMANDS: &str = r#"
 activate = ["true", "--password=s3cret"]
 ask = { command = ["true", "s3cret"] }
@@ -30,9 +30,6 @@ fn the_debug_log_and_the_report_explain_a_rollback_and_hold_no_secret() {
     let events = peer.run(["events"]).succeeded().stdout;
     assert!(events.contains("s3cret"), "the node must know the secret, or this test shows nothing: {events}");
 
-    peer.run(["notify", "test"]);
-    peer.until("the error of the notifier", |status| status.warnings.iter().any(|text| text.contains("s3cret")));
-
     let path = site.path("report.json");
     let report = || {
         PROGRAM.run(&site.path("peer"), ["doctor", "--report", plain(&path)]);
@@ -49,7 +46,7 @@ fn the_debug_log_and_the_report_explain_a_rollback_and_hold_no_secret() {
     let version = PROGRAM.run(&site.path("peer"), ["--version"]).succeeded().stdout;
     assert_eq!(version.trim().strip_prefix("updraft "), running["version"].as_str());
 
-    let log = until("the failed check in the log", || Some(peer.log()).filter(|log| log.contains("RollingBack")));
+    let log = until("the rollback in the log", || Some(peer.log()).filter(|log| log.contains("direction: Back")));
     let lines: Vec<&str> = log.lines().filter(|line| line.contains("DEBUG") || line.contains("TRACE")).collect();
     for parts in [["peer=", "BlockArrived"], ["product=app", "effect Install"], ["product=app", "Checked"]] {
         assert!(lines.iter().any(|line| parts.iter().all(|part| line.contains(part))), "no {parts:?} in {log}");
