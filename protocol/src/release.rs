@@ -301,7 +301,7 @@ fn read_description(value: &Value) -> Result<ReleaseDescription, ReleaseError> {
     serde::Deserialize::deserialize(value).map_err(malformed)
 }
 
-/// Whether two versions have equal SemVer precedence: they differ at most in build metadata. A publisher refuses a
+/// Whether two versions have equal semver precedence: they differ at most in build metadata. A publisher refuses a
 /// release with the same precedence as an existing one, because neither would be newer.
 pub fn same_precedence(a: &Version, b: &Version) -> bool {
     a.cmp_precedence(b).is_eq()

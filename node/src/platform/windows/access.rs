@@ -12,7 +12,7 @@ pub(crate) const ELEVATION_ADVICE: &str = "run the command in a terminal of an a
 /// Opens the regular file at a path that a user supplied.
 pub(crate) fn open_named(path: &Path) -> io::Result<File> {
     let file = File::open(path)?;
-    if file.metadata()?.is_repository_path() { Ok(file) } else { Err(io::Error::other("it is not a file")) }
+    if file.metadata()?.is_file() { Ok(file) } else { Err(io::Error::other("it is not a file")) }
 }
 
 /// Whether this process has administrator rights.

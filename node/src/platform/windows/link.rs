@@ -28,7 +28,7 @@ const NO_JUNCTION_ERRORS: [i32; 2] = [1, 50];
 pub(crate) fn replace(link: &Path, target: &Path) -> io::Result<()> {
     let full = parent_of(link).join(target);
     let result = match fs::symlink_metadata(link) {
-        Ok(metadata) if metadata.is_repository_path() => Err(io::ErrorKind::Unsupported.into()),
+        Ok(metadata) if metadata.is_file() => Err(io::ErrorKind::Unsupported.into()),
         Ok(_) => retarget(link, &full),
         Err(_) => with_temp_name(parent_of(link), |name| create_junction(name, &full)).and_then(|((), temp)| {
             emit_step(|| DiskStep::Symlink { path: temp.to_path_buf(), target: target.into() });
