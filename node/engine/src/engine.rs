@@ -86,8 +86,8 @@ pub struct EngineConfig {
     pub agent: String,
     /// Seed of the random number generator that makes every random choice.
     pub random_seed: u64,
-    /// Longest time that a starting seed waits, before it signs, to adopt newer metadata from its known peers; 0 for no
-    /// wait.
+    /// Longest time that a starting seed waits for newer metadata from its known peers. It signs nothing meanwhile. 0
+    /// disables the wait.
     pub adopt_wait_ms: u64,
     /// Base URLs of HTTP servers that have the repository.
     pub web_seeds: Vec<String>,

@@ -37,8 +37,8 @@ pub(crate) const MAX_COPIES: usize = 400_000;
 /// Number of remembered distances between old and new positions. Most copies continue at one of them.
 const RECENT_DISTANCES: usize = 8;
 
-/// Encodes or decodes the list of copies, which must make exactly `new_length` bytes from an old image of `old_length`
-/// bytes.
+/// Encodes or decodes the copy instructions of a patch. Applied to an old image of `old_length` bytes, they must
+/// produce exactly `new_length` bytes.
 pub(crate) fn code_copies(
     coder: &mut impl PatchCoder,
     copies: &mut Vec<CopyOp>,

@@ -335,7 +335,7 @@ impl Ceremony {
         list
     }
 
-    /// Whether `trusted` already holds all drafts.
+    /// Whether `trusted` already contains all the metadata that this ceremony proposes.
     pub fn is_applied(&self, trusted: &TrustedMetadata) -> bool {
         self.drafts.iter().all(|draft| {
             let digest = draft.envelope.signed_digest();

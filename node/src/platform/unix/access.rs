@@ -302,7 +302,7 @@ pub(crate) mod tests {
             self.0.path()
         }
 
-        /// Makes files until the system refuses.
+        /// Creates files until the disk has no inode left, and returns the resulting error.
         pub(crate) fn use_up(&self) -> io::Error {
             let file = |number: u32| fs::write(self.path().join(format!("file-{number}")), "");
             (0..10_000).find_map(|number| file(number).err()).expect("it takes few files")

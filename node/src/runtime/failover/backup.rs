@@ -133,7 +133,7 @@ fn failed(path: &Path, error: &io::Error) -> FailoverError {
 }
 
 impl SeedBackup {
-    /// Collects the contents of a backup. Blocks on the disk.
+    /// Collects the contents of a backup. Does blocking disk I/O.
     pub(super) fn of(
         storage: &NodeStorage,
         data_dir: &Path,

@@ -98,7 +98,7 @@ impl Runtime {
     }
 }
 
-/// Signs the next metadata set, which includes `file`, a publisher's signed role metadata, unchanged. `peer` is the
+/// Adds `file`, a publisher's signed role metadata, to the next metadata set as it is, and signs the set. `peer` is the
 /// publisher's node, or `None` for a local publisher. The result's `response` is the new timestamp version.
 pub(crate) fn sign(
     peer: Option<&PeerId>,

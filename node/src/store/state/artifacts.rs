@@ -26,7 +26,7 @@ impl StateDb {
         self.remove_fact(&format!("{PINNED}{artifact}"))
     }
 
-    /// Every pinned artifact, with the expiry of its pin.
+    /// Every artifact that is protected from garbage collection, with the time at which its protection ends.
     pub(crate) fn pins(&self) -> Result<Vec<(Digest, UtcTime)>, StateError> {
         self.facts(PINNED)
     }

@@ -108,7 +108,7 @@ impl PieceProgress {
         self.mark(block, |requests| requests.saturating_add(1));
     }
 
-    /// Records that a request for `block` ended without data.
+    /// Records that a request for `block` ended without data, so that the block can be requested again.
     pub(super) fn mark_released(&mut self, block: BlockRange) {
         self.mark(block, |requests| requests.saturating_sub(1));
     }
