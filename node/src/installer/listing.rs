@@ -77,7 +77,7 @@ pub(super) struct TreeDiff {
     pub(super) missing: Vec<Vec<u8>>,
     /// Listed files that are corrupt: their content differs, although no program wrote to them.
     pub(super) damaged: Vec<Vec<u8>>,
-    /// Listed entries that somebody changed.
+    /// Listed entries that were modified after the install.
     pub(super) changed: Vec<Vec<u8>>,
     /// Listed entries whose changes are accepted, because the release's activation made them and will make them again
     /// in the next release.

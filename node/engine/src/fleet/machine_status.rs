@@ -283,7 +283,7 @@ mod tests {
             (Some("downloading"), MachinePresence::Away, MAX_UNSEEN_S, MachineState::Offline),
             (Some("downloading"), MachinePresence::Connected, MAX_UNSEEN_S, MachineState::Installing),
             (Some("quarantine"), MachinePresence::Away, 0, MachineState::Offline),
-            // It tries again at this time, and may fail again.
+            // The machine retries at this time, and may fail again.
             (Some("machine"), MachinePresence::Away, 0, MachineState::Blocked),
         ] {
             assert_eq!(state(gate, presence, after_s), expected, "{gate:?} {presence:?} {after_s}");

@@ -1,7 +1,7 @@
 //! Facts that a node remembers from earlier metadata: every release that it verified, and the highest security floors.
 //!
-//! They keep a stolen key from changing what was signed before. A release that changed is refused, and so is a version
-//! below a remembered floor. Memory is saved before the set that it comes from.
+//! These facts keep a stolen key from changing what was signed before. A release that changed is refused, and so is a
+//! version below a remembered floor. Memory is saved before the set that it comes from.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;

@@ -196,7 +196,7 @@ fn a_build_machine_gets_no_vote_and_never_counts_as_missing() {
 fn votes_go_to_nodes_that_follow_a_product_and_came_first() {
     let mut registry = NodeRegistry::default();
     let (honest, mirror) = (peer(0xff_ff), peer(0));
-    // Its id comes first, it came first, and it installs nothing.
+    // The mirror has the lowest id and came first, but installs nothing.
     registry.mark_seen(&mirror, at(0));
     registry.mark_seen(&honest, at(1));
     report(&mut registry, 0xff_ff, None, at(1));
@@ -237,7 +237,7 @@ fn a_clock_that_was_in_the_future_once_leaves_no_votes_there() {
 fn a_missing_machine_is_reported_once_and_again_after_it_was_back() {
     let mut registry = NodeRegistry::default();
     follows(&mut registry, 1, at(0));
-    // It follows no product.
+    // Peer 2 follows no product.
     registry.mark_seen(&peer(2), at(0));
     assert_eq!(registry.take_missing(60, at(59)), []);
     assert_eq!(registry.take_missing(60, at(60)), [peer(1)]);
