@@ -104,8 +104,7 @@ fn accept(payload: &[u8], trusted: &TrustedMetadata, expiry: ExpiryCheck) -> Res
 
     let mut next = trusted.clone();
     let on_error = |error| update_verdict(error, head.root_version, trusted);
-    let _ = next.update_timestamp(timestamp.bytes(), expiry).map_err(on_error)?;
-    let _ = next.update_snapshot(snapshot.bytes(), expiry).map_err(on_error)?;
+    let _ = next.update_pair(timestamp, &snapshot, expiry).map_err(on_error)?;
     apply_roles(&mut next, &snapshot, &head.inlines, expiry).map_err(on_error)?;
     let targets = verify_targets(&next, head.inlines)?;
     Ok(AcceptedHead { trusted: next, targets, root_version: head.root_version })

@@ -44,6 +44,9 @@ impl TrustedMetadata {
     }
 
     fn exact_form<T: Role>(&self, metadata: &Verified<T>, role: TopRole) -> Option<Vec<u8>> {
+        if metadata.is_exact_under(&self.root) {
+            return Some(metadata.bytes().to_vec());
+        }
         threshold::exact_form(&metadata.envelope().ok()?, &self.root.authority(role))
     }
 
@@ -51,10 +54,7 @@ impl TrustedMetadata {
     /// many signatures as the trusted root's threshold. Version and expiry are not checked.
     pub(crate) fn read_exact<T: Role>(&self, role: TopRole, bytes: &[u8]) -> Result<Verified<T>, HeadFormError> {
         let envelope = Envelope::parse(&role.name(), bytes, T::MAX_BYTES)?;
-        if !envelope.is_canonical() {
-            return Err(HeadFormError::NotCanonical(role.name()));
-        }
-        let exact = Verified::check_exact(envelope, &self.root.authority(role))?;
+        let exact = Verified::check_exact(envelope, &self.root, role)?;
         exact.ok_or_else(|| HeadFormError::NotCanonical(role.name()))
     }
 

@@ -65,10 +65,7 @@ impl TrustedMetadata {
     /// loaded.
     pub fn missing_snapshot(&self) -> Option<RoleRequest> {
         let meta = &self.timestamp.as_ref()?.snapshot;
-        let role = RoleName::snapshot();
-        let snapshot = self.snapshot.as_ref().filter(|snapshot| snapshot.version == meta.version);
-        let current = snapshot.is_some_and(|snapshot| meta.check(&role, snapshot.bytes()).is_ok());
-        (!current).then(|| RoleRequest::new(role, meta, MAX_SNAPSHOT_BYTES))
+        (!self.is_snapshot_current).then(|| RoleRequest::new(RoleName::snapshot(), meta, MAX_SNAPSHOT_BYTES))
     }
 
     /// Returns the targets roles still to fetch, delegators first. A role is missing if the snapshot lists it and a

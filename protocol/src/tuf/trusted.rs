@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use crate::digest::Digest;
-use crate::limits::{MAX_ROOT_BYTES, MAX_SNAPSHOT_BYTES, MAX_TIMESTAMP_BYTES};
+use crate::limits::MAX_ROOT_BYTES;
 use crate::time::UtcTime;
 
 use super::envelope::Envelope;
@@ -72,6 +72,8 @@ pub struct TrustedMetadata {
     pub(super) root: Verified<Root>,
     pub(super) timestamp: Option<Verified<Timestamp>>,
     pub(super) snapshot: Option<Verified<Snapshot>>,
+    /// Whether `snapshot` is the file that `timestamp` names. Every decision of a node asks, so it is hashed only once.
+    pub(super) is_snapshot_current: bool,
     pub(super) roles: Arc<BTreeMap<RoleName, LoadedRole>>,
 }
 
@@ -136,7 +138,15 @@ impl TrustedMetadata {
 
     fn of_root(root: Verified<Root>) -> Self {
         let timestamp_keys_since = root.version;
-        Self { repository: None, timestamp_keys_since, root, timestamp: None, snapshot: None, roles: Arc::default() }
+        Self {
+            repository: None,
+            timestamp_keys_since,
+            root,
+            timestamp: None,
+            snapshot: None,
+            is_snapshot_current: false,
+            roles: Arc::default(),
+        }
     }
 
     /// The repository id; `None` unless this metadata was created with `from_first_root`.
@@ -205,6 +215,7 @@ impl TrustedMetadata {
         self.timestamp = self.timestamp.take().filter(|old| old.is_signed_by(&new.authority(TopRole::Timestamp)));
         self.snapshot = self.snapshot.take().filter(|old| old.is_signed_by(&new.authority(TopRole::Snapshot)));
         self.root = new;
+        self.compare_snapshot();
         self.prune_roles();
         Ok(())
     }
@@ -226,9 +237,11 @@ impl TrustedMetadata {
     /// Fails if the root has expired, or the timestamp is malformed, insufficiently signed, a rollback or expired.
     pub fn update_timestamp(&mut self, bytes: &[u8], expiry: ExpiryCheck) -> Result<MetadataChange, TufError> {
         self.check_root(expiry)?;
+        self.adopt_timestamp(self.read_signed(TopRole::Timestamp, bytes)?, expiry)
+    }
+
+    fn adopt_timestamp(&mut self, new: Verified<Timestamp>, expiry: ExpiryCheck) -> Result<MetadataChange, TufError> {
         let role = RoleName::timestamp();
-        let envelope = Envelope::parse(&role, bytes, MAX_TIMESTAMP_BYTES)?;
-        let new = Verified::<Timestamp>::check(envelope, &self.root.authority(TopRole::Timestamp))?;
         if let Some(old) = &self.timestamp {
             // TUF 5.4.3.1: "... the version number of the trusted timestamp metadata file MUST be
             // less than or equal to the version number of the new timestamp metadata file ... In
@@ -243,6 +256,7 @@ impl TrustedMetadata {
         }
         check_expiry(&new, expiry)?;
         self.timestamp = Some(new);
+        self.compare_snapshot();
         Ok(MetadataChange::New)
     }
 
@@ -253,6 +267,16 @@ impl TrustedMetadata {
     /// Fails without an unexpired timestamp, or if the snapshot differs from the named one, or is malformed,
     /// insufficiently signed, a rollback or expired.
     pub fn update_snapshot(&mut self, bytes: &[u8], expiry: ExpiryCheck) -> Result<MetadataChange, TufError> {
+        self.adopt_snapshot(bytes, expiry, |trusted| trusted.read_signed(TopRole::Snapshot, bytes))
+    }
+
+    /// `verify` parses `bytes` and checks their signatures. TUF 5.5.2 checks the hash before that.
+    fn adopt_snapshot(
+        &mut self,
+        bytes: &[u8],
+        expiry: ExpiryCheck,
+        verify: impl FnOnce(&Self) -> Result<Verified<Snapshot>, TufError>,
+    ) -> Result<MetadataChange, TufError> {
         let role = RoleName::snapshot();
         let Some(timestamp) = &self.timestamp else {
             return Err(TufError::OutOfOrder { role, needs: RoleName::timestamp() });
@@ -262,8 +286,7 @@ impl TrustedMetadata {
         if matches!(expiry, ExpiryCheck::Enforce(_)) {
             meta.check(&role, bytes)?;
         }
-        let envelope = Envelope::parse(&role, bytes, MAX_SNAPSHOT_BYTES)?;
-        let new = Verified::<Snapshot>::check(envelope, &self.root.authority(TopRole::Snapshot))?;
+        let new = verify(self)?;
         if matches!(expiry, ExpiryCheck::Enforce(_)) {
             check_version(&role, meta.version, new.version)?;
         }
@@ -275,8 +298,29 @@ impl TrustedMetadata {
             return Ok(MetadataChange::Same);
         }
         self.snapshot = Some(new);
+        self.compare_snapshot();
         self.prune_roles();
         Ok(MetadataChange::New)
+    }
+
+    /// Updates to a timestamp and a snapshot that [`TrustedMetadata::read_pair`] has verified under the current root.
+    pub(crate) fn update_pair(
+        &mut self,
+        timestamp: Verified<Timestamp>,
+        snapshot: &Verified<Snapshot>,
+        expiry: ExpiryCheck,
+    ) -> Result<MetadataChange, TufError> {
+        self.check_root(expiry)?;
+        let _same_or_new = self.adopt_timestamp(timestamp, expiry)?;
+        self.adopt_snapshot(snapshot.bytes(), expiry, |_| Ok(snapshot.clone()))
+    }
+
+    fn compare_snapshot(&mut self) {
+        let pair = self.timestamp.as_ref().zip(self.snapshot.as_ref());
+        self.is_snapshot_current = pair.is_some_and(|(timestamp, snapshot)| {
+            let meta = &timestamp.snapshot;
+            snapshot.version == meta.version && meta.check(snapshot.role_name(), snapshot.bytes()).is_ok()
+        });
     }
 
     /// Loads a targets role that the snapshot lists, top-level or delegated (TUF 5.6).

@@ -24,6 +24,8 @@ struct VerifiedInner<T> {
     role: RoleName,
     bytes: Vec<u8>,
     signed_digest: Digest,
+    /// Digest of the root under which `bytes` were found to have the exact form that a head requires.
+    exact_under: Option<Digest>,
 }
 
 impl<T> Verified<T> {
@@ -48,17 +50,30 @@ impl<T: Role> Verified<T> {
     /// Verifies the signatures (TUF 5.4.2, 5.5.3, 5.6.3). Every constructor performs this check.
     pub(super) fn check(envelope: Envelope, authority: &RoleAuthority<'_>) -> Result<Self, TufError> {
         threshold::check(&envelope, authority)?;
-        Self::parse_unchecked(envelope)
+        Self::parse_unchecked(envelope, None)
     }
 
-    /// Verifies an envelope that must carry exactly the threshold number of signatures, each in its canonical form.
-    /// `Ok(None)` if all signatures are valid but one is not canonical.
-    pub(super) fn check_exact(envelope: Envelope, authority: &RoleAuthority<'_>) -> Result<Option<Self>, TufError> {
-        threshold::check_exact(&envelope, authority)?;
-        if !threshold::has_canonical_signatures(&envelope, authority) {
+    /// Verifies an envelope that must be canonical and carry exactly the threshold number of signatures, each in its
+    /// canonical form. `Ok(None)` if the envelope or a valid signature is not canonical.
+    pub(super) fn check_exact(
+        envelope: Envelope,
+        root: &Verified<Root>,
+        role: TopRole,
+    ) -> Result<Option<Self>, TufError> {
+        if !envelope.is_canonical() {
             return Ok(None);
         }
-        Self::parse_unchecked(envelope).map(Some)
+        let authority = root.authority(role);
+        threshold::check_exact(&envelope, &authority)?;
+        if !threshold::has_canonical_signatures(&envelope, &authority) {
+            return Ok(None);
+        }
+        Self::parse_unchecked(envelope, Some(root.signed_digest())).map(Some)
+    }
+
+    /// Whether [`Verified::check_exact`] has accepted these bytes under `root`.
+    pub(super) fn is_exact_under(&self, root: &Verified<Root>) -> bool {
+        self.0.exact_under == Some(root.signed_digest())
     }
 
     /// Whether this metadata also has the signatures that `authority` requires.
@@ -71,13 +86,13 @@ impl<T: Role> Verified<T> {
         Envelope::parse(&self.0.role, &self.0.bytes, T::MAX_BYTES)
     }
 
-    fn parse_unchecked(envelope: Envelope) -> Result<Self, TufError> {
+    fn parse_unchecked(envelope: Envelope, exact_under: Option<Digest>) -> Result<Self, TufError> {
         let role = envelope.role().clone();
         let signed_digest = envelope.signed_digest();
         let (bytes, signed) = envelope.into_parts();
         let value = T::from_signed(SignedFields::of(signed))
             .map_err(|reason| TufError::Malformed { role: role.clone(), reason })?;
-        Ok(Self(Arc::new(VerifiedInner { value, role, bytes, signed_digest })))
+        Ok(Self(Arc::new(VerifiedInner { value, role, bytes, signed_digest, exact_under })))
     }
 }
 
@@ -86,7 +101,7 @@ impl Verified<Root> {
     pub(super) fn self_signed(envelope: &Envelope) -> Result<Self, TufError> {
         // The keys come from the candidate itself, so it is parsed before it is verified. It is dropped if the check
         // fails.
-        let candidate = Self::parse_unchecked(envelope.clone())?;
+        let candidate = Self::parse_unchecked(envelope.clone(), None)?;
         threshold::check(envelope, &candidate.authority(TopRole::Root))?;
         Ok(candidate)
     }

@@ -96,6 +96,8 @@ pub(crate) struct Catalog {
     /// ticket pins.
     joining: Option<TrustedMetadata>,
     current: Option<Arc<CatalogView>>,
+    /// The files that the current metadata set lacks. Every reconciliation asks for them.
+    current_missing: Vec<MetaFile>,
     candidate: Option<TrustedMetadata>,
     /// The metadata set from before the last new root, kept until a set under the new root is complete. Files that the
     /// new keys sign again need no second download.
@@ -162,6 +164,7 @@ impl Catalog {
         let previous = self.previous.as_ref().map(channel_digests).unwrap_or_default();
         let needed: BTreeSet<Digest> = channel_digests(&view.trusted).into_iter().chain(previous).collect();
         self.files.retain(|sha256, _| needed.contains(sha256));
+        self.current_missing = self.missing(trusted);
         self.head = encode_head(&view);
         self.current = Some(Arc::new(view));
         self.joining = None;
@@ -290,7 +293,7 @@ impl Catalog {
         if view.trusted.snapshot().is_none() {
             return vec![MetaFile::Head];
         }
-        self.missing(&view.trusted)
+        self.current_missing.clone()
     }
 
     fn missing(&self, trusted: &TrustedMetadata) -> Vec<MetaFile> {

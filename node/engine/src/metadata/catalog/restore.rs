@@ -26,6 +26,7 @@ impl Catalog {
             pin,
             joining: None,
             current: None,
+            current_missing: Vec::new(),
             candidate: None,
             previous: None,
             files: BTreeMap::new(),
