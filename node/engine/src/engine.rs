@@ -26,6 +26,7 @@ use self::rollout::blockers::BlockerTracker;
 use self::rollout::fleet::FleetTracker;
 use self::rollout::node_status::StatusReporter;
 use self::rollout::turns::TurnState;
+use self::ticks::TickSchedule;
 use self::trust::signing::ReportedConditions;
 use crate::fleet::devices::DeviceRegistry;
 use crate::install::maintenance::OwnWindows;
@@ -51,6 +52,7 @@ mod operator;
 mod pushes;
 mod reconcile;
 mod rollout;
+mod ticks;
 mod trust;
 mod views;
 
@@ -139,6 +141,7 @@ pub struct Engine {
     rng: SmallRng,
     /// Time of the last tick.
     last_tick: Now,
+    ticks: TickSchedule,
     /// Monotonic time of the last clock jump, whatever its cause. `woke_ms` records only jumps caused by a suspend.
     jumped_ms: u64,
     woke_ms: u64,
@@ -268,6 +271,7 @@ impl Engine {
             assigned: AssignmentState::default(),
             requested: BTreeSet::new(),
             last_tick: now,
+            ticks: TickSchedule::new(now),
             jumped_ms: now.mono_ms,
             woke_ms: now.mono_ms,
             remind_at_ms: now.mono_ms,
@@ -305,6 +309,7 @@ impl Engine {
     /// Handles one input and returns its effects, to be applied in order.
     #[must_use]
     pub fn handle(&mut self, input: Input, now: Now) -> Vec<Effect> {
+        self.ticks.note(&input, now);
         match input {
             Input::Tick => self.tick(now),
             Input::Operator(command) => match self.handle_command(command, now) {
@@ -385,6 +390,7 @@ impl Engine {
     // ---- time -------------------------------------------------------------------------------
 
     fn tick(&mut self, now: Now) {
+        self.skip_requested_sleep(now);
         let before = std::mem::replace(&mut self.last_tick, now);
         if !now.is_continuous(before) {
             self.clocks_jumped(before, now);

@@ -132,6 +132,7 @@ impl SimulatedNodes for VirtualNetwork {
                 let peer = self.nodes[to].id.clone();
                 self.input(index, Input::Swarm(SwarmInput::BlockSent { peer, artifact, block }));
             }
+            SimArrival::Own(Input::Tick) if self.runtime.is_some() => self.tick_if_due(index),
             SimArrival::Own(Input::Tick) => {
                 self.simulator.schedule(TICK_MS * 1_000, index, Input::Tick);
                 self.input(index, Input::Tick);
@@ -219,6 +220,7 @@ impl VirtualNetwork {
                 Effect::Refused(refusal) => panic!("node {index} refuses: {refusal}"),
             }
         }
+        self.schedule_tick(index);
     }
 
     fn store(&mut self, index: usize, effect: StoreEffect) {

@@ -12,6 +12,9 @@
 #![expect(clippy::print_stdout, reason = "the long runs report to a person")]
 
 use std::ops::Range;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use updraft_simulation::virtual_network::ObservedEvent;
@@ -75,18 +78,31 @@ fn timed_seeds(default_first: u64) -> impl Iterator<Item = u64> {
     (first..).take_while(move |seed| *seed == first || Instant::now() < deadline)
 }
 
-/// Plays the histories of these seeds, and fails with a shrunk history at the first violation that is not excused.
-fn check(seeds: impl Iterator<Item = u64>, is_excused: fn(&RuleViolation) -> bool) {
-    let (start, mut histories, mut steps) = (Instant::now(), 0, 0);
-    for seed in seeds {
+/// Plays the histories of these seeds on all processors. Fails with a shrunk history at the first violation that is not
+/// excused.
+fn check(seeds: impl Iterator<Item = u64> + Send, is_excused: fn(&RuleViolation) -> bool) {
+    let (start, seeds, has_failed) = (Instant::now(), Mutex::new(seeds), AtomicBool::new(false));
+    let next_seed = || seeds.lock().expect("no panic while it is locked").next();
+    let play_seed = |seed| {
         let history = history_of(seed);
-        if let Some(violation) = play(&history).violations().find(|violation| !is_excused(violation)) {
-            let shrunk = play(&shrink(seed, violation.rule())).text_until(violation.rule());
-            panic!("UPDRAFT_MODEL_SEED={seed} breaks a rule. Shrunk:\n{shrunk}");
-        }
-        (histories, steps) = (histories + 1, steps + history.steps.len());
+        let broken = play(&history).violations().find(|violation| !is_excused(violation)).map(RuleViolation::rule);
+        has_failed.fetch_or(broken.is_some(), Ordering::Relaxed);
+        (seed, history.steps.len(), broken)
+    };
+    let work = || -> Vec<_> {
+        std::iter::from_fn(next_seed).take_while(|_| !has_failed.load(Ordering::Relaxed)).map(play_seed).collect()
+    };
+    let played: Vec<_> = thread::scope(|scope| {
+        let threads: Vec<_> =
+            (0..thread::available_parallelism().map_or(1, usize::from)).map(|_| scope.spawn(work)).collect();
+        threads.into_iter().flat_map(|thread| thread.join().expect("a run catches its panics")).collect()
+    });
+    let steps: usize = played.iter().map(|(_, steps, _)| steps).sum();
+    println!("{} histories with {steps} steps in {:.1?}", played.len(), start.elapsed());
+    let failures = played.iter().filter_map(|(seed, _, broken)| Some((*seed, (*broken)?)));
+    if let Some((seed, rule)) = failures.min_by_key(|(seed, _)| *seed) {
+        panic!("UPDRAFT_MODEL_SEED={seed} breaks a rule. Shrunk:\n{}", play(&shrink(seed, rule)).text_until(rule));
     }
-    println!("{histories} histories with {steps} steps in {:.1?}", start.elapsed());
 }
 
 #[test]

@@ -342,3 +342,16 @@ fn seeds_sign_again_after_six_hours_a_tenth_more_or_less_and_not_together() {
     let distinct: BTreeSet<&i64> = waits.iter().collect();
     assert!(distinct.len() > 6, "{waits:?}");
 }
+
+/// After a clock jump, a seed gives its machines an hour to connect, which is longer than any interval between ticks.
+#[test]
+fn a_requested_tick_is_no_clock_jump() {
+    let mut network = VirtualNetwork::new(1).with_runtime();
+    let repository = TestRepository::new(network.wall());
+    network.add(&repository, false);
+    let machine = network.add(&repository, true);
+    network.push("1.0.0", b"first");
+    assert!(network.run_until(60_000, |network| network.has_installed(machine, "1.0.0")));
+    network.power_off(machine);
+    assert!(network.run_until(8 * 86_400_000, |network| network.emitted(0, EventKind::MachinesGone)));
+}

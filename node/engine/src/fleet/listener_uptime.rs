@@ -24,6 +24,11 @@ impl ListenerUptime {
         };
     }
 
+    /// Notes a planned gap between two updates, which is no break.
+    pub(crate) fn skip(&mut self, gap_ms: u64) {
+        self.last = self.last.map(|last| last.plus_ms(gap_ms));
+    }
+
     /// The time since which the seed has been able to receive reports without a break; `None` if it cannot receive any
     /// now.
     pub(crate) fn since(&self) -> Option<UtcTime> {

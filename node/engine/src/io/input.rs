@@ -32,6 +32,12 @@ pub struct Now {
 }
 
 impl Now {
+    /// The reading of both clocks after `ms` more milliseconds.
+    pub(crate) fn plus_ms(self, ms: u64) -> Self {
+        let seconds = i64::try_from(ms / 1_000).unwrap_or(i64::MAX);
+        Self { wall: self.wall.plus_seconds(seconds), mono_ms: self.mono_ms.saturating_add(ms) }
+    }
+
     /// Whether time has passed continuously since `before`: the machine was not suspended, and its clock was not set.
     pub(crate) fn is_continuous(self, before: Self) -> bool {
         let passed_ms = self.mono_ms.saturating_sub(before.mono_ms);

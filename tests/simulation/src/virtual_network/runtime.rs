@@ -1,22 +1,19 @@
 //! A model of the node's runtime, for histories that last weeks.
 //!
 //! The seed signs the halts and renewals that its engine requests, machines lose power, and installs are reported to
-//! the test. A tick every 100 ms would be 864,000 inputs per node and day, so ticks back off while the network is idle.
-//! To an engine, a long gap looks like a process that was stalled: its timers fire late, and never early.
+//! the test. A tick every 100 ms would be 864,000 inputs per node and day, so a node ticks only when its engine asks.
+
+use std::collections::BTreeMap;
 
 use semver::Version;
-use updraft_engine::io::{Effect, EventKind, Input, InstallEffect, SwarmEffect};
+use updraft_engine::io::{Effect, EventKind, Input, InstallEffect};
 use updraft_engine::publish::policy::Change;
 
 use super::installs::version_of;
 use super::{PATHS, VirtualNetwork};
 
-/// Interval between two ticks after any activity. Engines reconcile no more often.
-const MIN_TICK_INTERVAL_MS: u64 = 1_000;
-/// Interval between two ticks of an idle network. Bounds the delay of every timer.
-const MAX_TICK_INTERVAL_MS: u64 = 3_600_000;
-/// Time after a tick in which the messages that it caused show whether the network is idle.
-const ACTIVITY_WINDOW_MS: u64 = 100;
+/// Time by which every tick is late. A late tick must only delay, and a probation takes fewer of them.
+const TICK_DELAY_MS: u64 = 3_000;
 /// Observations that may wait for the test. The simulated disk takes no time, so an engine that installs and rolls back
 /// in a loop would otherwise hang the test instead of failing it.
 const MAX_OBSERVATIONS: usize = 256;
@@ -56,11 +53,13 @@ pub(super) struct RuntimeModel {
     observations: Vec<Observation>,
     /// Signed after the tick that requested them, as the real runtime signs in a task of its own.
     signing_requests: Vec<SigningRequest>,
-    last_activity_ms: u64,
+    /// The time of each node's next tick.
+    ticks_ms: BTreeMap<usize, u64>,
+    seed_ticks: u64,
 }
 
 impl VirtualNetwork {
-    /// Adds the model of the runtime, before the first node. Nodes then tick only in [`VirtualNetwork::tick`].
+    /// Adds the model of the runtime, before the first node. Nodes then tick only when they ask for it.
     #[must_use]
     pub fn with_runtime(self) -> Self {
         Self { runtime: Some(RuntimeModel::default()), ..self }
@@ -70,23 +69,34 @@ impl VirtualNetwork {
         self.runtime.as_mut().expect("the network was made `with_runtime`")
     }
 
-    /// Ticks every node, and runs until the next tick is due, at most for `limit_ms`.
-    pub fn tick(&mut self, limit_ms: u64) {
-        let start_ms = self.elapsed_ms();
-        for index in 0..self.nodes.len() {
-            self.input(index, Input::Tick);
-        }
-        self.sign_requested();
-        let window_ms = ACTIVITY_WINDOW_MS.min(limit_ms);
-        self.run_until(window_ms, |_| false);
-        let idle_ms = start_ms.saturating_sub(self.runtime().last_activity_ms);
-        let interval_ms = idle_ms.clamp(MIN_TICK_INTERVAL_MS, MAX_TICK_INTERVAL_MS).min(limit_ms);
-        self.run_until(interval_ms - window_ms, |_| false);
+    /// Runs until the seed has ticked or there is an observation, at most for `limit_ms`.
+    pub fn run_to_next_event(&mut self, limit_ms: u64) {
+        let before = self.runtime().seed_ticks;
+        let has_event = |runtime: &RuntimeModel| runtime.seed_ticks > before || !runtime.observations.is_empty();
+        self.run_until(limit_ms, |network| network.runtime.as_ref().is_some_and(has_event));
     }
 
-    /// Makes ticks frequent again. Call it after every change from outside.
-    pub fn mark_active(&mut self) {
-        self.runtime().last_activity_ms = self.elapsed_ms();
+    /// Schedules the tick that an engine asks for, unless an earlier one is scheduled.
+    pub(super) fn schedule_tick(&mut self, index: usize) {
+        let now = self.now();
+        let Some(runtime) = &mut self.runtime else { return };
+        let due_ms = (self.nodes[index].engine.next_tick(now) + TICK_DELAY_MS).max(now.mono_ms + 1);
+        if runtime.ticks_ms.get(&index).is_none_or(|scheduled_ms| due_ms < *scheduled_ms) {
+            runtime.ticks_ms.insert(index, due_ms);
+            self.simulator.schedule((due_ms - now.mono_ms) * 1_000, index, Input::Tick);
+        }
+    }
+
+    /// Ticks a node, unless this tick was replaced by an earlier one.
+    pub(super) fn tick_if_due(&mut self, index: usize) {
+        let now_ms = self.elapsed_ms();
+        let runtime = self.runtime();
+        if runtime.ticks_ms.get(&index) == Some(&now_ms) {
+            runtime.ticks_ms.remove(&index);
+            runtime.seed_ticks += u64::from(index == 0);
+            self.input(index, Input::Tick);
+            self.sign_requested();
+        }
     }
 
     /// Returns the observations since the last call, oldest first.
@@ -132,14 +142,13 @@ impl VirtualNetwork {
             Effect::Journal(entry) => match entry.outcome.as_ref().map(|outcome| (outcome.kind, &outcome.version)) {
                 Some((EventKind::Installed, version)) => self.record(index, ObservedEvent::Passed(version.clone())),
                 Some((EventKind::InstallFailed, version)) => self.record(index, ObservedEvent::Failed(version.clone())),
-                _ => self.mark_active(),
+                _ => {}
             },
             Effect::Halt { version, reason, .. } => {
                 let request = SigningRequest::Halt { version: version.clone(), reason: reason.clone() };
                 self.runtime().signing_requests.push(request);
             }
             Effect::Resign => self.runtime().signing_requests.push(SigningRequest::Renewal),
-            Effect::Swarm(SwarmEffect::RequestMeta { .. } | SwarmEffect::Request { .. }) => self.mark_active(),
             _ => {}
         }
     }
@@ -149,7 +158,6 @@ impl VirtualNetwork {
         let observations = &mut self.runtime().observations;
         assert!(observations.len() < MAX_OBSERVATIONS, "livelock: {observation:?}");
         observations.push(observation);
-        self.mark_active();
     }
 
     fn sign_requested(&mut self) {

@@ -104,9 +104,6 @@ impl HistoryDriver {
     }
 
     fn apply(&mut self, step: HistoryStep) {
-        if !matches!(step, HistoryStep::Wait { .. }) {
-            self.network.mark_active();
-        }
         match step {
             HistoryStep::Channel(command) => return self.command(command),
             HistoryStep::Machine(number, action) => {
@@ -138,7 +135,6 @@ impl HistoryDriver {
     /// Ends all faults, waits, and checks every machine. Pauses and holds are not faults, and stay.
     fn converge(&mut self) {
         self.log(TranscriptEntry::FaultsEnd);
-        self.network.mark_active();
         self.partition(MachineSet(0));
         for node in 0..=self.model.machines().len() {
             self.network.power_on(node);
@@ -217,7 +213,6 @@ impl HistoryDriver {
         let percentile = |number| percentile_of(&artifact, peer_id(node_of(MachineId(number))).as_bytes());
         self.model.publish(health, rollout, std::array::from_fn(percentile));
         self.model.signed_as(self.network.head_version(SEED));
-        self.network.mark_active();
     }
 
     fn act(&mut self, machine: MachineId, action: MachineAction) {
@@ -299,7 +294,7 @@ impl HistoryDriver {
     fn wait_until(&mut self, limit_ms: u64, is_done: impl Fn(&Self) -> bool) -> bool {
         let end_ms = self.network.elapsed_ms() + limit_ms;
         while !is_done(self) && self.network.elapsed_ms() < end_ms {
-            self.network.tick(end_ms - self.network.elapsed_ms());
+            self.network.run_to_next_event(end_ms - self.network.elapsed_ms());
             self.update_model();
             self.check_fleet_view();
         }

@@ -46,7 +46,7 @@ const MAX_NAMED_MACHINES: usize = 10;
 pub(crate) struct FleetTracker {
     pub(crate) registry: NodeRegistry,
     counters: FleetCounters,
-    uptime: ListenerUptime,
+    pub(crate) uptime: ListenerUptime,
     /// The rate limiter for each connected machine's status reports and turn requests.
     pub(crate) rates: BTreeMap<PeerId, TokenBucket>,
     scan_at_ms: u64,

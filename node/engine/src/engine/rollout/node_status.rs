@@ -81,7 +81,7 @@ fn has_changed(old: &NodeStatus, new: &NodeStatus) -> bool {
 }
 
 impl Engine {
-    fn node_status(&self) -> NodeStatus {
+    pub(crate) fn node_status(&self) -> NodeStatus {
         let installs = || self.subscriptions.iter().filter(|subscription| subscription.spec.directory.is_some());
         let errors = self.product_errors().map(|(product, channel, reason)| ClosedGate {
             product: product.clone(),

@@ -1,4 +1,5 @@
 use super::*;
+use crate::limits::MAX_TIMESTAMP_BYTES;
 
 #[test]
 fn a_replayed_timestamp_is_refused() {
