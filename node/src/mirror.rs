@@ -279,9 +279,8 @@ impl MirrorJob<'_> {
 
 /// Whether any channel points to `release`, so that machines are about to fetch it.
 fn is_offered(view: &CatalogView, release: &Release) -> bool {
-    view.channels.iter().any(|((product, _), policy)| {
-        *product == release.id.product && policy.version.as_ref() == Some(&release.id.version)
-    })
+    let mut channels = view.channels.iter().filter(|((product, _), _)| *product == release.id.product);
+    channels.any(|(_, policy)| policy.newest_version() == Some(&release.id.version))
 }
 
 fn missing_release(release: &Release) -> io::Error {

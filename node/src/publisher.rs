@@ -415,7 +415,7 @@ mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
     use updraft_protocol::names::{Channel, Platform, ReleaseId};
-    use updraft_protocol::rollout::ChannelPolicy;
+    use updraft_protocol::rollout::{ChannelPolicy, Offer};
 
     use super::*;
     use crate::engine::publish::pushed::{accept, sign};
@@ -494,7 +494,7 @@ mod tests {
         let made = create(&keys, std::slice::from_ref(&product), at(0)).expect("made");
         let mut view = CatalogView::new(&made.signed.trusted, &BTreeMap::new());
         let policy = ChannelPolicy {
-            version: Some(Version::new(1, 1, 0)),
+            offers: vec![Offer::to_all(Version::new(1, 1, 0), at(0))],
             yanked: BTreeSet::from([Version::new(1, 2, 0)]),
             ..ChannelPolicy::default()
         };

@@ -344,7 +344,7 @@ impl Runtime {
             }
             Effect::Subscribe { product, channel } => self.follow(product, channel),
             Effect::Push(effect) => self.push_effect(effect).await,
-            Effect::Halt { product, channel, version, reason } => self.halt(product, channel, version, reason),
+            Effect::Progress { product, channel, progress } => self.sign_progress(product, channel, progress),
             Effect::Resign => self.renew(),
             Effect::Grant { peer, grant } => self.grant(peer, &grant).await,
             Effect::RenewIdentity => self.renew_identity(),

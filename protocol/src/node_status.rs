@@ -11,9 +11,10 @@ use std::str::FromStr;
 use semver::Version;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::limits::MAX_LABEL_BYTES;
-use crate::names::{Channel, Product, optional_version_from_json};
-use crate::outcome::{InstallReport, if_understood};
+use crate::canonical::is_default;
+use crate::limits::{MAX_CONTROL_FRAME_BYTES, MAX_LABEL_BYTES};
+use crate::names::{Channel, Platform, Product, optional_version_from_json};
+use crate::outcome::{InstallReport, InstallResult, if_understood};
 use crate::time::UtcTime;
 
 /// The name of a machine, or the key or the value of one of its labels: a short text in one line.
@@ -84,6 +85,9 @@ pub struct NodeStatus {
     pub labels: Labels,
     /// The node's software and version, such as `updraft/0.1.0`.
     pub agent: Option<Label>,
+    /// The platform whose builds the node installs; `None` from a node with 0.1.0.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub platform: Option<Platform>,
     /// The closed gates that block pending updates, one per product: the gate that will open last. At most
     /// [`MAX_CLOSED_GATES`](crate::limits::MAX_CLOSED_GATES) entries.
     pub closed: Vec<ClosedGate>,
@@ -93,6 +97,20 @@ pub struct NodeStatus {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[serde(serialize_with = "as_list", deserialize_with = "from_list")]
     pub products: BTreeMap<(Product, Channel), ProductRecord>,
+}
+
+impl NodeStatus {
+    /// Drops the results if the status would not fit into a frame. The seed then has the last report of each product.
+    #[must_use]
+    pub fn within_frame(mut self) -> Self {
+        /// Bytes that a frame needs around the status.
+        const ENVELOPE_BYTES: usize = 32;
+        let length = serde_json::to_vec(&self).map_or(0, |json| json.len()) + ENVELOPE_BYTES;
+        if length > MAX_CONTROL_FRAME_BYTES as usize {
+            self.products.values_mut().for_each(|record| record.results.clear());
+        }
+        self
+    }
 }
 
 type ProductRecords = BTreeMap<(Product, Channel), ProductRecord>;
@@ -115,6 +133,13 @@ pub struct ProductRecord {
     /// The report on the product's most recent install, if any.
     #[serde(default, deserialize_with = "if_understood")]
     pub last: Option<InstallReport>,
+    /// The results of recent releases, at most [`MAX_OFFERS`](crate::rollout::MAX_OFFERS).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub results: Vec<InstallResult>,
+    /// Whether the record sums up devices that update through the node. Their failures count, but no stage waits for
+    /// them.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_for_devices: bool,
 }
 
 /// A gate that keeps a node from installing the release of its channel.

@@ -8,6 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use crate::digest::Digest;
 use crate::limits::MAX_OUTCOME_TEXT_BYTES;
 use crate::names::version_from_json;
+use crate::rollout::MAX_OFFERS;
 use crate::text::truncate;
 use crate::time::UtcTime;
 
@@ -53,6 +54,42 @@ impl InstallReport {
     /// reports.
     pub fn is_same(&self, other: &Self) -> bool {
         (self.number, self.artifact, self.outcome) == (other.number, other.artifact, other.outcome)
+    }
+}
+
+/// The result of a release on one machine: the last attempt to install it that has ended. A retry changes the result
+/// only when it ends.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InstallResult {
+    #[serde(deserialize_with = "version_from_json")]
+    pub version: Version,
+    /// The [`InstallReport::number`] of the attempt.
+    pub number: u64,
+    pub has_failed: bool,
+    /// Time at which a seed learned of the result, by the seed's clock. The node does not set it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub at: Option<UtcTime>,
+    /// The message of a failure, which a seed takes from the [`InstallReport`]. The node does not set it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<Box<str>>,
+}
+
+impl InstallResult {
+    /// The result that `report` states; `None` while the attempt is under way.
+    pub fn of(report: &InstallReport) -> Option<Self> {
+        let (version, has_failed) = (report.version.clone(), report.outcome.is_failure());
+        let result = Self { version, number: report.number, has_failed, at: None, reason: None };
+        (report.outcome != InstallOutcome::Began).then_some(result)
+    }
+
+    /// Adds this result to `results`, in place of an earlier one of its release. Beyond [`MAX_OFFERS`] results, the
+    /// oldest is dropped.
+    pub fn record_in(self, results: &mut Vec<Self>) {
+        results.retain(|other| other.version != self.version);
+        if results.len() >= MAX_OFFERS {
+            results.remove(0);
+        }
+        results.push(self);
     }
 }
 

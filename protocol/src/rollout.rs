@@ -1,13 +1,10 @@
-//! A channel's policy: the release that it points to, and its staged rollout. Pure functions of `now`.
+//! A channel's policy: a list of offers, each a release with a staged rollout of its own. Pure functions of `now`.
 //!
-//! A node computes its own rollout percentile from the artifact and its identity, so no server has to count nodes. A
-//! rollout only widens as time passes: a node that may install now may also install later. The caller must handle a
-//! clock that jumps.
-//!
-//! A node installs at the earliest stage that matches it, by label or by percentage.
+//! The seed signs the opening of each stage, once the stage before has succeeded and soaked. A channel on which no
+//! machine reports advances by the clock. A node computes its own rollout percentile from the artifact and its
+//! identity, and installs in the earliest stage that matches it. The caller must handle a clock that jumps.
 
-use std::collections::BTreeSet;
-use std::fmt;
+use std::collections::{BTreeMap, BTreeSet};
 
 use semver::Version;
 use serde_json::{Map, Value};
@@ -15,25 +12,31 @@ use serde_json::{Map, Value};
 use crate::canonical::{self, is_default};
 use crate::digest::{Digest, Hasher};
 use crate::limits::{MAX_CHANNEL_FILE_BYTES, MAX_ROLLOUT_STAGES};
-use crate::names::{Product, optional_version_from_json};
+use crate::names::Product;
 use crate::node_status::{Label, Labels};
 use crate::time::UtcTime;
 
-mod assignee;
 mod halt;
+pub mod legacy;
+mod offer;
 mod rolling_group;
 mod schedule;
+mod selector;
 
-pub use self::assignee::{Assignee, InvalidAssignee};
 pub use self::halt::HaltThreshold;
+pub use self::offer::{Offer, RolloutStage, StageTarget};
 pub use self::rolling_group::InvalidRollingGroup;
 pub use self::schedule::{InvalidSchedule, RolloutSchedule};
+pub use self::selector::{InvalidSelector, MachineSelector};
 
 /// The version of the channel file that this version of Updraft writes and reads.
 const SCHEMA: u64 = 1;
 
 /// Maximum length of the reason for a pause, in bytes. Bounds what a policy makes every node show.
 pub const MAX_PAUSE_REASON_BYTES: usize = 512;
+
+/// Maximum number of offers of a channel. Bounds the work of each plan, and the results that a seed keeps of each machine.
+pub const MAX_OFFERS: usize = 16;
 
 /// Number of steps on the rollout percentile scale. One step is 0.01 % of the nodes.
 pub const PERCENTILE_STEPS: u16 = 10_000;
@@ -57,6 +60,9 @@ pub enum PolicyError {
         /// The offending stage, counted from 1.
         stage: usize,
     },
+    /// Offers that are not in the order of their versions, or one with more open stages than it has.
+    #[error("the offer of {0} is out of order, or opens a stage that it does not have")]
+    Offer(Version),
     #[error("the threshold of the automatic halt makes no sense: {0}")]
     Halt(&'static str),
     /// The channel's rollout plan has an absolute time, but only relative times are allowed.
@@ -67,69 +73,47 @@ pub enum PolicyError {
     Reason { found: usize },
 }
 
-/// The policy of a channel: one small signed file with these fields and a schema number.
+/// The policy of a channel: one small signed file.
 #[derive(Debug, Clone, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
 #[serde(default)]
 pub struct ChannelPolicy {
-    /// The version that the channel points to.
-    #[serde(skip_serializing_if = "is_default", deserialize_with = "optional_version_from_json")]
-    pub version: Option<Version>,
-    /// The stages in which machines install `version`.
-    pub rollout: Rollout,
-    /// Time at which the channel began to point to `version`. Installs reported before this time are not counted for
-    /// the rollout.
+    /// The releases that the channel offers, oldest version first; at most [`MAX_OFFERS`].
+    pub offers: Vec<Offer>,
+    /// The fates of the offers that have left the list.
     #[serde(skip_serializing_if = "is_default")]
-    pub since: Option<UtcTime>,
-    /// Whether installs are paused.
-    pub paused: bool,
-    /// The reason for the pause, for display.
+    pub past: BTreeMap<Version, PastOffer>,
+    /// The pause of the channel, in which machines do not update and no stage opens.
     #[serde(skip_serializing_if = "is_default")]
-    pub pause_reason: Option<String>,
-    /// Time at which the last pause ended. Earlier failures no longer count against the release.
-    #[serde(skip_serializing_if = "is_default")]
-    pub resumed_at: Option<UtcTime>,
+    pub pause: Option<ChannelPause>,
     /// Yanked versions, which no further machine installs.
     pub yanked: BTreeSet<Version>,
-    /// The yanked versions that a channel rollback has recalled. A machine that runs one of them installs the release
-    /// `previous` until it may install the channel's `version`.
+    /// The yanked versions that a channel rollback has recalled. A machine that runs one of them leaves it at once.
     #[serde(skip_serializing_if = "is_default")]
     pub recalled: BTreeSet<Version>,
-    /// The lowest version to which nodes may downgrade.
-    #[serde(skip_serializing_if = "is_default", deserialize_with = "optional_version_from_json")]
-    pub allow_downgrade_to: Option<Version>,
+    /// The condition on which the next stage opens.
+    #[serde(skip_serializing_if = "is_default")]
+    pub advance: AdvanceMode,
+    /// Whether machines report their installs from this channel to the seed. Without reports, the channel advances by
+    /// the clock, and a release is good without a success.
+    #[serde(skip_serializing_if = "is_default")]
+    pub has_reports: bool,
     /// Maximum age of a node's head, in seconds. A node with an older head does not install. `None` for the default: 24
     /// hours while a rollout is below 100 %, otherwise until the metadata expires.
     #[serde(skip_serializing_if = "is_default")]
     pub max_head_age_s: Option<u64>,
-    /// The failure threshold at which the seed halts the rollout.
+    /// The failure threshold at which the seed halts an offer.
     #[serde(skip_serializing_if = "is_default")]
     pub halt: Option<HaltThreshold>,
     /// The channel's default rollout stages, used for each release that is published without stages of its own.
     #[serde(skip_serializing_if = "is_default")]
     pub plan: Option<RolloutSchedule>,
-    /// Time at which the current pause began. Stages that had not yet started are postponed by the duration of the
-    /// pause.
-    #[serde(skip_serializing_if = "is_default")]
-    pub paused_at: Option<UtcTime>,
-    /// The last known good release before `version`: the target of a rollback.
-    #[serde(skip_serializing_if = "is_default", deserialize_with = "optional_version_from_json")]
-    pub previous: Option<Version>,
-    /// Whether the seed halted the rollout because the release failed. A halted release never becomes a rollback
-    /// target.
-    #[serde(skip_serializing_if = "is_default")]
-    pub is_halted: bool,
-    /// Whether the install is urgent because it is a rollback. Neither maintenance windows nor the machines' users can
-    /// delay it.
-    #[serde(skip_serializing_if = "is_default")]
-    pub is_urgent: bool,
     /// The rolling update groups. In each group, only a limited number of machines have a turn to install at once.
     #[serde(skip_serializing_if = "is_default")]
     pub turns: Vec<RollingGroup>,
     /// Machines that install the product although their own settings do not name it.
     #[serde(skip_serializing_if = "is_default")]
-    pub assigned_to: BTreeSet<Assignee>,
-    /// Products that this channel's product replaces. Machines to which the new product is assigned uninstall them once
-    /// the new product is ready to start.
+    pub assigned_to: BTreeSet<MachineSelector>,
+    /// Products that this channel's product replaces on the machines to which it is assigned.
     #[serde(skip_serializing_if = "is_default")]
     pub instead_of: BTreeSet<Product>,
     /// Fields of a later version of Updraft, which are preserved when the policy is signed again.
@@ -137,40 +121,40 @@ pub struct ChannelPolicy {
     pub unknown: Map<String, Value>,
 }
 
-/// A staged rollout: the times from which each share of the nodes may install.
+/// The pause of a channel.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct Rollout {
-    /// The earliest time at which any node installs.
-    pub start: UtcTime,
-    /// The stages by percentage. If empty, all nodes may install from `start`.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub stages: Vec<PercentStage>,
-    /// The stages that select nodes by label, such as canaries. A matching node may install regardless of its rollout
-    /// percentile.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub labels: Vec<LabelStage>,
+pub struct ChannelPause {
+    /// Time at which the clock of the stages stopped.
+    pub since: UtcTime,
+    /// The reason, for display; at most [`MAX_PAUSE_REASON_BYTES`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub reason: Option<String>,
 }
 
-/// A rollout stage: from the time `at`, a percentage of the nodes may install.
+/// The condition on which the next stage of a rollout opens.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum AdvanceMode {
+    /// The stage before has succeeded, and its soak time has passed since.
+    #[default]
+    Results,
+    /// The soak time has passed since the stage before opened.
+    Clock,
+}
+
+crate::display_as_in_json!(AdvanceMode);
+
+/// The fate of an offer that has left the list. Decides whether a rollback may return to its release.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct PercentStage {
-    /// Percent of the nodes, 0 to 100.
-    pub percent: u8,
-    pub at: UtcTime,
-}
-
-/// A rollout stage: from the time `at`, all nodes with the label `key=value` may install.
-#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct LabelStage {
-    pub key: Label,
-    pub value: Label,
-    pub at: UtcTime,
-}
-
-impl fmt::Display for LabelStage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}={}", self.key, self.value)
-    }
+#[serde(rename_all = "snake_case")]
+pub enum PastOffer {
+    Good,
+    Halted,
+    /// The rollout never opened to all machines.
+    Incomplete,
+    /// No success is known. Also stands for a word of a later version of Updraft.
+    #[serde(other)]
+    Unproven,
 }
 
 /// A group for rolling updates: machines of which only some may install at once, such as those behind one load
@@ -189,9 +173,11 @@ pub struct RollingGroup {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RolloutOpening {
     Now,
-    /// The rollout reaches the node at this time, unless the policy changes.
+    /// The node's stage is due at this time, unless the policy changes.
     At(UtcTime),
-    /// The rollout does not reach the node under this policy.
+    /// The node's stage opens at a time that is not known yet: after results, or after a pause or a halt.
+    AfterResults,
+    /// No stage matches the node.
     Never,
 }
 
@@ -205,91 +191,6 @@ pub fn percentile_of(artifact: &Digest, node_id: &[u8]) -> u16 {
     u16::try_from(hasher.finish().prefix_u64() % u64::from(PERCENTILE_STEPS)).expect("less than a u16 constant")
 }
 
-impl Default for Rollout {
-    fn default() -> Self {
-        Self::full()
-    }
-}
-
-impl Rollout {
-    /// A rollout to all nodes at once.
-    pub fn full() -> Self {
-        Self { start: UtcTime::from_unix(0), stages: Vec::new(), labels: Vec::new() }
-    }
-
-    /// The percentage of nodes that may install at `now`. Never shrinks as `now` grows, whatever the
-    /// order of the stages.
-    pub fn percent_at(&self, now: UtcTime) -> u8 {
-        if now < self.start {
-            return 0;
-        }
-        if self.stages.is_empty() {
-            return 100;
-        }
-        let reached = self.stages.iter().filter(|stage| stage.at <= now).map(|stage| stage.percent);
-        reached.max().unwrap_or(0).min(100)
-    }
-
-    /// The label stages that have started at `now`. Empty once all nodes may install.
-    pub fn labels_at(&self, now: UtcTime) -> impl Iterator<Item = &LabelStage> {
-        let is_partial = !self.is_full_at(now);
-        self.labels.iter().filter(move |stage| is_partial && stage.at.max(self.start) <= now)
-    }
-
-    /// The earliest label stage that matches `labels`.
-    pub fn stage_of(&self, labels: &Labels) -> Option<&LabelStage> {
-        let matching = self.labels.iter().filter(|stage| labels.get(&stage.key) == Some(&stage.value));
-        matching.min_by_key(|stage| stage.at)
-    }
-
-    /// Returns when the rollout lets a node with this `percentile` and these `labels` install: already at `now`, at a
-    /// later time, or never.
-    pub fn opens_at(&self, percentile: u16, labels: &Labels, now: UtcTime) -> RolloutOpening {
-        let by_share = if self.stages.is_empty() {
-            Some(self.start)
-        } else {
-            let covering =
-                self.stages.iter().filter(|stage| percentile < u16::from(stage.percent) * (PERCENTILE_STEPS / 100));
-            covering.map(|stage| stage.at.max(self.start)).min()
-        };
-        let by_label = self.stage_of(labels).map(|stage| stage.at.max(self.start));
-        match by_share.into_iter().chain(by_label).min() {
-            Some(at) if at <= now => RolloutOpening::Now,
-            Some(at) => RolloutOpening::At(at),
-            None => RolloutOpening::Never,
-        }
-    }
-
-    /// Moves every time in the rollout that is later than `from` by `seconds`. This covers the start time and all stage
-    /// times.
-    pub fn shift(&mut self, from: UtcTime, seconds: i64) {
-        let shares = self.stages.iter_mut().map(|stage| &mut stage.at);
-        let labels = self.labels.iter_mut().map(|stage| &mut stage.at);
-        for at in shares.chain(labels).chain([&mut self.start]).filter(|at| **at > from) {
-            *at = at.plus_seconds(seconds);
-        }
-    }
-
-    /// Whether every node may install at `now`.
-    pub fn is_full_at(&self, now: UtcTime) -> bool {
-        self.percent_at(now) == 100
-    }
-
-    fn validate(&self) -> Result<(), PolicyError> {
-        check_count("rollout stages", self.stages.len(), MAX_ROLLOUT_STAGES)?;
-        check_count("labels of a rollout", self.labels.len(), MAX_ROLLOUT_STAGES)?;
-        let mut before: Option<&PercentStage> = None;
-        for (index, stage) in self.stages.iter().enumerate() {
-            let is_ordered = before.is_none_or(|before| before.at <= stage.at && before.percent <= stage.percent);
-            if !is_ordered || stage.percent > 100 {
-                return Err(PolicyError::Stages { stage: index + 1 });
-            }
-            before = Some(stage);
-        }
-        Ok(())
-    }
-}
-
 fn check_count(what: &'static str, found: usize, limit: usize) -> Result<(), PolicyError> {
     if found > limit { Err(PolicyError::TooMany { what, found, limit }) } else { Ok(()) }
 }
@@ -300,9 +201,117 @@ fn check_file_size(found: usize) -> Result<(), PolicyError> {
 }
 
 impl ChannelPolicy {
-    /// The time against which stages are evaluated: `now`, or the start of the current pause.
-    pub fn rollout_time(&self, now: UtcTime) -> UtcTime {
-        self.paused_at.filter(|_| self.paused).map_or(now, |paused_at| paused_at.min(now))
+    /// The offer of `version`, if it is in the list.
+    pub fn offer(&self, version: &Version) -> Option<&Offer> {
+        self.offers.iter().find(|offer| offer.version == *version)
+    }
+
+    /// The version of the newest offer, whatever its state.
+    pub fn newest_version(&self) -> Option<&Version> {
+        self.offers.last().map(|offer| &offer.version)
+    }
+
+    /// Whether machines may install an offer that has reached them: it is neither halted nor yanked.
+    pub fn is_active(&self, offer: &Offer) -> bool {
+        offer.halt_reason.is_none() && !self.yanked.contains(&offer.version)
+    }
+
+    /// Whether `version` is halted, or was when it left the list.
+    pub fn is_halted(&self, version: &Version) -> bool {
+        let is_past_halt = || self.past.get(version) == Some(&PastOffer::Halted);
+        self.offer(version).map_or_else(is_past_halt, |offer| offer.halt_reason.is_some())
+    }
+
+    /// Whether stages open by the clock alone, without a signature of the seed.
+    pub fn advances_by_clock(&self) -> bool {
+        self.advance == AdvanceMode::Clock || !self.has_reports
+    }
+
+    /// The clock of the stages: `now`, or the start of the current pause.
+    pub fn stage_clock(&self, now: UtcTime) -> UtcTime {
+        self.pause.as_ref().map_or(now, |pause| pause.since.min(now))
+    }
+
+    /// The times at which closed stages of an offer open without a signature, in the order of the stages.
+    fn scheduled(&self, offer: &Offer) -> impl Iterator<Item = UtcTime> {
+        // The first stage has no result to wait for.
+        let count = if self.advances_by_clock() { usize::MAX } else { usize::from(offer.open == 0) };
+        let closed = offer.stages.iter().skip(offer.open).take(if offer.halt_reason.is_some() { 0 } else { count });
+        closed.scan(offer.opened_at, |at, stage| {
+            *at = stage.due_after(*at);
+            Some(*at)
+        })
+    }
+
+    /// The number of an offer's stages that are open at `now`.
+    pub fn open_stages(&self, offer: &Offer, now: UtcTime) -> usize {
+        let clock = self.stage_clock(now);
+        offer.open + self.scheduled(offer).take_while(|at| *at <= clock).count()
+    }
+
+    /// Records in each offer the stages that the clock has opened. Must precede every change that affects the clock.
+    pub fn catch_up(&mut self, now: UtcTime) {
+        let clock = self.stage_clock(now);
+        for index in 0..self.offers.len() {
+            let opened: Vec<UtcTime> = self.scheduled(&self.offers[index]).take_while(|at| *at <= clock).collect();
+            for at in opened {
+                self.offers[index].open_next(at);
+            }
+        }
+    }
+
+    /// The time at which the closed stage with the index `stage` is due; `None` while that depends on results. Ignores
+    /// a pause.
+    pub fn due_at(&self, offer: &Offer, stage: usize) -> Option<UtcTime> {
+        let is_next = stage == offer.open && offer.halt_reason.is_none();
+        let after_soak = || Some(offer.stages.get(stage)?.due_after(offer.passed_at.filter(|_| is_next)?));
+        self.scheduled(offer).nth(stage.checked_sub(offer.open)?).or_else(after_soak)
+    }
+
+    /// Returns when an offer reaches a node with this `percentile` and these `labels`.
+    pub fn opening(&self, offer: &Offer, percentile: u16, labels: &Labels, now: UtcTime) -> RolloutOpening {
+        let Some(stage) = offer.stage_of(percentile, labels) else { return RolloutOpening::Never };
+        if stage < self.open_stages(offer, now) {
+            return RolloutOpening::Now;
+        }
+        let due_at = self.due_at(offer, stage).filter(|at| *at > now && self.pause.is_none());
+        due_at.map_or(RolloutOpening::AfterResults, RolloutOpening::At)
+    }
+
+    /// The percentage of machines that an offer has reached at `now`, apart from stages by label.
+    pub fn percent_at(&self, offer: &Offer, now: UtcTime) -> u8 {
+        let open = offer.stages.iter().take(self.open_stages(offer, now));
+        open.filter_map(|stage| stage.to.percent()).max().unwrap_or(0)
+    }
+
+    /// Whether an offer has reached all machines at `now`.
+    pub fn is_complete(&self, offer: &Offer, now: UtcTime) -> bool {
+        self.percent_at(offer, now) == 100
+    }
+
+    /// Whether an offer was made during the current pause, so that no machine has tried it.
+    pub fn began_in_pause(&self, offer: &Offer) -> bool {
+        self.pause.as_ref().is_some_and(|pause| offer.since > pause.since)
+    }
+
+    /// Whether an offer is good: active, open to all machines, and its last stage has passed. Without reports, it only
+    /// needs to have been available.
+    pub fn is_good(&self, offer: &Offer, now: UtcTime) -> bool {
+        let has_passed = offer.open == offer.stages.len() && offer.passed_at.is_some();
+        let is_presumed = !self.has_reports && !self.began_in_pause(offer);
+        self.is_active(offer) && self.is_complete(offer, now) && (has_passed || is_presumed)
+    }
+
+    /// Whether the last change of the list was a rollback to the newest offer.
+    pub fn is_rolled_back(&self) -> bool {
+        self.offers.last().is_some_and(|offer| offer.allows_downgrade && self.recalled.last() > Some(&offer.version))
+    }
+
+    /// The last known good release before the newest offer: the target of a rollback. `None` after a rollback, so that
+    /// the same command twice goes back once.
+    pub fn rollback_target(&self, now: UtcTime) -> Option<&Version> {
+        let good = self.offers.iter().rev().skip(1).find(|offer| self.is_good(offer, now));
+        good.filter(|_| !self.is_rolled_back()).map(|offer| &offer.version)
     }
 
     /// Parses a channel policy file, whose hash the caller has checked against verified metadata. Unknown fields are
@@ -322,7 +331,7 @@ impl ChannelPolicy {
             Some(other) => return Err(PolicyError::Schema(other)),
             None => return Err(malformed("the number 'schema' is missing".to_owned())),
         }
-        let policy: Self = serde_json::from_value(file).map_err(|error| malformed(error.to_string()))?;
+        let policy = legacy::read(file)?;
         policy.check_lists()?;
         Ok(policy)
     }
@@ -339,8 +348,9 @@ impl ChannelPolicy {
     }
 
     fn check_lists(&self) -> Result<(), PolicyError> {
-        let found = self.pause_reason.as_ref().map_or(0, String::len);
-        if found > MAX_PAUSE_REASON_BYTES {
+        let halts = self.offers.iter().filter_map(|offer| offer.halt_reason.as_ref());
+        let reasons = halts.chain(self.pause.as_ref().and_then(|pause| pause.reason.as_ref()));
+        if let Some(found) = reasons.map(String::len).find(|found| *found > MAX_PAUSE_REASON_BYTES) {
             return Err(PolicyError::Reason { found });
         }
         self.halt.as_ref().map_or(Ok(()), HaltThreshold::validate)?;
@@ -353,12 +363,21 @@ impl ChannelPolicy {
         if self.turns.iter().any(|turns| turns.at_once == 0) {
             return Err(PolicyError::Malformed("at_once must be at least 1".to_owned()));
         }
-        self.rollout.validate()
+        check_count("offers", self.offers.len(), MAX_OFFERS)?;
+        let mut before = None;
+        for offer in &self.offers {
+            // A file of 0.1.0 may have this many percentages, and as many labels.
+            check_count("rollout stages", offer.stages.len(), 2 * MAX_ROLLOUT_STAGES)?;
+            if before.replace(&offer.version) >= Some(&offer.version) || offer.open > offer.stages.len() {
+                return Err(PolicyError::Offer(offer.version.clone()));
+            }
+        }
+        Ok(())
     }
 
     /// Encodes the policy as a channel file: canonical JSON, with control characters escaped.
     pub fn encode(&self) -> Vec<u8> {
-        let mut file = canonical::value_of(self);
+        let mut file = legacy::write(self);
         file["schema"] = SCHEMA.into();
         canonical::escape_controls(canonical::encode(&file))
     }

@@ -19,6 +19,9 @@ pub struct InvalidTime;
 const MAX_SECONDS: i64 = 253_402_207_200;
 
 impl UtcTime {
+    /// The start of the year 1970.
+    pub const EPOCH: Self = Self(0);
+
     /// Creates a time from seconds since 1970, clamped to the years 1970-9999 that the text form can state.
     pub fn from_unix(seconds: i64) -> Self {
         Self(seconds.clamp(0, MAX_SECONDS))

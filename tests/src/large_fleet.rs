@@ -130,7 +130,9 @@ fn node(number: u32, now: UtcTime) -> (PeerId, NodeRecord) {
         last_seen: if is_gone { now.plus_days(-20) } else { now },
         terms: Some(terms(DEFAULT_TICKET)),
         status,
-        products: [(followed, ProductRecord { runs, last: Some(last) })].into_iter().collect(),
+        products: [(followed, ProductRecord { runs, last: Some(last), ..ProductRecord::default() })]
+            .into_iter()
+            .collect(),
         ..NodeRecord::new(now)
     };
     (PeerId::from_bytes(Digest::of(&number.to_be_bytes()).as_bytes()).expect("a valid length"), node)

@@ -25,6 +25,7 @@ use self::rollout::assigned::AssignmentState;
 use self::rollout::blockers::BlockerTracker;
 use self::rollout::fleet::FleetTracker;
 use self::rollout::node_status::StatusReporter;
+use self::rollout::progress::RolloutTracker;
 use self::rollout::turns::TurnState;
 use self::ticks::TickSchedule;
 use self::trust::signing::ReportedConditions;
@@ -166,6 +167,7 @@ pub struct Engine {
     limits: limits::ActiveLimits,
     windows: OwnWindows,
     fleet: FleetTracker,
+    rollouts: RolloutTracker,
     devices: DeviceRegistry,
     status: StatusReporter,
     blockers: BlockerTracker,
@@ -253,6 +255,7 @@ impl Engine {
             limits: limits::ActiveLimits::new(config.settings.limits.clone()),
             windows: config.settings.maintenance.of_node(config.me.as_bytes()),
             fleet: FleetTracker::default(),
+            rollouts: RolloutTracker::default(),
             devices: DeviceRegistry::default(),
             status: StatusReporter::default(),
             blockers: BlockerTracker::default(),

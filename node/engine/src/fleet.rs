@@ -1,8 +1,9 @@
-//! The install reports of a fleet's nodes, and the automatic halt of a rollout that they show to be failing.
+//! The install reports of a fleet's nodes, and the progress of the rollouts that follows from them.
 
+pub mod controller;
 pub mod counters;
 pub mod devices;
-pub mod halt;
 pub(crate) mod listener_uptime;
 pub mod machine_status;
 pub(crate) mod registry;
+pub mod tally;

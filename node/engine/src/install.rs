@@ -29,7 +29,7 @@ use std::sync::Arc;
 use semver::Version;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::names::{Channel, Platform, Product};
-use updraft_protocol::outcome::{InstallOutcome, InstallReport};
+use updraft_protocol::outcome::{InstallOutcome, InstallReport, InstallResult};
 use updraft_protocol::release::Release;
 use updraft_protocol::time::UtcTime;
 
@@ -199,6 +199,8 @@ pub struct Subscription {
     pub wish: Option<Wish>,
     /// What a seed hears of installs here: how the last one went.
     pub(crate) last: Option<InstallReport>,
+    /// The results of recent releases here, as a seed gets them.
+    pub(crate) results: Vec<InstallResult>,
     /// The artifact for which an operator does not wait for the rollout.
     pub(crate) skip_rollout: Option<Digest>,
     /// The machine is in a group of which only some install at once.
@@ -389,6 +391,7 @@ impl Subscription {
             remaining_ms,
             reason: goal.why.clone(),
             last: None,
+            results: Vec::new(),
             outcome,
         };
         match told(&line) {
@@ -397,7 +400,11 @@ impl Subscription {
             None if !self.is_busy() => _ = self.last.take_if(|last| last.outcome == InstallOutcome::Began),
             None => {}
         }
+        if let Some(result) = self.last.as_ref().and_then(InstallResult::of) {
+            result.record_in(&mut self.results);
+        }
         line.last.clone_from(&self.last);
+        line.results.clone_from(&self.results);
         self.effects.push(Effect::Journal(Box::new(line)));
     }
 

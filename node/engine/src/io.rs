@@ -15,6 +15,7 @@ mod journal;
 mod network;
 mod node_record;
 mod patch_step;
+mod progress;
 mod push;
 mod refusal;
 #[cfg(test)]
@@ -44,6 +45,7 @@ pub(crate) use self::network::MetaResult;
 pub use self::network::{BlockOutcome, DiscoverySource, SwarmEffect, SwarmInput};
 pub use self::node_record::NodeRecord;
 pub use self::patch_step::PatchStep;
+pub use self::progress::RolloutProgress;
 pub use self::push::{PushEffect, PushInput, PushedRole, SignOutcome};
 pub use self::refusal::CommandRefusal;
 pub use self::settings::{BandwidthLimits, LiveSettings, MaintenanceSchedule, RateCaps};

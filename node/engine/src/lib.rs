@@ -15,7 +15,7 @@
 //! | [`transfer`] | which piece is requested from which peer, and how fast bytes move |
 //! | [`install`] | whether a release may be installed, each step of the install, and rollback |
 //! | [`publish`] | what a seed may publish, and releases that are pushed to it |
-//! | [`fleet`] | what the nodes report, and whether a rollout is halted for it |
+//! | [`fleet`] | what the nodes report, and whether a rollout advances or halts for it |
 //! | `engine` | the features that need several of these folders, such as admission and rolling updates |
 
 mod engine;

@@ -6,8 +6,7 @@ use std::fmt;
 use clap::{Args, Subcommand};
 use semver::Version;
 use updraft_protocol::names::{Channel, Product, parse_version};
-use updraft_protocol::rollout::{Assignee, InvalidRollingGroup, RollingGroup, RolloutSchedule};
-use updraft_protocol::time::UtcTime;
+use updraft_protocol::rollout::{InvalidRollingGroup, MachineSelector, RollingGroup, RolloutSchedule};
 use updraft_protocol::units::{duration_text, parse_duration};
 
 use super::output::{Painter, Style, printable};
@@ -15,8 +14,9 @@ use super::table::{Cell, Table};
 use super::{CommandError, ExitCode, GlobalArgs, Output, api};
 use crate::control::channels::{ChannelChangeView, ChannelRequest, ChannelRow, ChannelsView};
 use crate::control::messages::ApiRequest;
-use crate::engine::fleet::halt::{FAILED_EVERYWHERE, InstallTally};
-use crate::engine::publish::policy::{Change, Setting, Settings, halt_text};
+use crate::engine::fleet::controller::FAILED_EVERYWHERE;
+use crate::engine::fleet::tally::InstallTally;
+use crate::engine::publish::policy::{Change, Setting, Settings, halt_text, rollout_text};
 
 /// A `PRODUCT[:CHANNEL]` argument.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -150,7 +150,7 @@ pub(crate) struct AssignArgs {
     changing: ChannelArgs,
     /// Deploy the product to the machines with this label; repeatable
     #[arg(long, value_name = "KEY=VALUE", required_unless_present = "all")]
-    to: Vec<Assignee>,
+    to: Vec<MachineSelector>,
     /// Deploy the product to all machines
     #[arg(long)]
     all: bool,
@@ -165,7 +165,7 @@ pub(crate) struct UnassignArgs {
     changing: ChannelArgs,
     /// Stop and uninstall the product on the machines with this label; repeatable
     #[arg(long, value_name = "KEY=VALUE", required_unless_present = "all")]
-    from: Vec<Assignee>,
+    from: Vec<MachineSelector>,
     /// Undo `assign --all`
     #[arg(long)]
     all: bool,
@@ -220,6 +220,7 @@ pub(crate) fn run(command: ChannelCommand, global: &GlobalArgs, output: &mut Out
                 release: args.release,
                 rollout: args.rollout,
                 plan: args.plan,
+                advance: None,
                 allow_downgrade: args.allow_downgrade,
                 floor: args.floor,
                 halt_percent: args.halt_threshold,
@@ -237,7 +238,7 @@ pub(crate) fn run(command: ChannelCommand, global: &GlobalArgs, output: &mut Out
         }
         ChannelCommand::Back { changing: common, to } => (common, Change::Back { to }),
         ChannelCommand::Pause { changing: common, reason } => (common, Change::Pause { reason }),
-        ChannelCommand::Resume(common) => (common, Change::Resume {}),
+        ChannelCommand::Resume(common) => (common, Change::Resume { version: None }),
         ChannelCommand::Yank { changing: common, version, undo } => (common, Change::Yank { version, undo }),
     };
     common.submit(change, global, output)
@@ -245,14 +246,14 @@ pub(crate) fn run(command: ChannelCommand, global: &GlobalArgs, output: &mut Out
 
 /// Assigns a product to machines, which then install it.
 pub(crate) fn assign(args: AssignArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
-    let to = args.to.into_iter().chain(args.all.then_some(Assignee::All)).collect();
+    let to = args.to.into_iter().chain(args.all.then(MachineSelector::all)).collect();
     let change = Change::Assign { to, instead_of: args.instead_of.into_iter().collect() };
     args.changing.submit(change, global, output)
 }
 
 /// Unassigns a product from machines, which then uninstall it.
 pub(crate) fn unassign(args: UnassignArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
-    let from = args.from.into_iter().chain(args.all.then_some(Assignee::All)).collect();
+    let from = args.from.into_iter().chain(args.all.then(MachineSelector::all)).collect();
     args.changing.submit(Change::Unassign { from }, global, output)
 }
 
@@ -280,13 +281,17 @@ fn render_change(view: &ChannelChangeView, painter: Painter) -> String {
 fn render(view: &ChannelsView, painter: Painter) -> String {
     let mut table = Table::new(&["CHANNEL", "RELEASE", "ROLLOUT", "STATE", "INSTALLED", "FAILED", "INSTALLING"]);
     for row in &view.channels {
-        let (state, style) = if row.policy.paused { ("paused", Style::Warn) } else { ("open", Style::Good) };
+        let (state, style) = match row.policy.offers.last() {
+            Some(offer) if offer.halt_reason.is_some() => ("halted", Style::Warn),
+            _ if row.policy.pause.is_some() => ("paused", Style::Warn),
+            _ => ("open", Style::Good),
+        };
         let count = |count: fn(&InstallTally) -> u64| {
             Cell::number(row.outcomes.as_ref().map_or_else(String::new, |outcomes| count(outcomes).to_string()))
         };
         table.row(vec![
             Cell::new(format!("{}:{}", row.product, row.channel)),
-            Cell::new(row.policy.version.as_ref().map(ToString::to_string).unwrap_or_default()),
+            Cell::new(row.policy.newest_version().map(ToString::to_string).unwrap_or_default()),
             Cell::number(format!("{} %", row.rollout_percent)),
             Cell::new(state).styled(style),
             count(|outcomes| outcomes.installed),
@@ -302,23 +307,16 @@ fn render(view: &ChannelsView, painter: Painter) -> String {
 fn render_details(row: &ChannelRow, painter: Painter) -> String {
     let ChannelRow { policy, outcomes, floor, .. } = row;
     let mut lines = Vec::new();
-    lines.extend(policy.pause_reason.as_ref().map(|reason| format!("paused: {reason}")));
-    if !policy.rollout.stages.is_empty() {
-        let when = |at: UtcTime| match policy.paused_at.map(|paused_at| at.seconds_since(paused_at)) {
-            Some(left_s) if left_s > 0 => format!("{} after `resume`", duration_text(left_s.unsigned_abs())),
-            _ => format!("from {at}"),
-        };
-        let labels = policy.rollout.labels.iter().map(|stage| format!("{stage} {}", when(stage.at)));
-        let shares = policy.rollout.stages.iter().map(|stage| format!("{} % {}", stage.percent, when(stage.at)));
-        lines.push(format!("rollout: {}", comma_list(labels.chain(shares))));
-    }
+    let now = crate::runtime::startup::open::wall_clock();
+    lines.extend(
+        policy.pause.as_ref().and_then(|pause| pause.reason.as_ref()).map(|reason| format!("paused: {reason}")),
+    );
+    lines.extend(
+        policy.offers.iter().rev().map(|offer| format!("{}: {}", offer.version, rollout_text(policy, offer, now))),
+    );
     lines.extend(policy.plan.as_ref().map(|plan| format!("plan for every release: {plan}")));
-    if policy.is_urgent {
-        lines.push("rolls back to this release, even outside maintenance windows".to_owned());
-    }
-    lines.extend(policy.previous.as_ref().map(|version| format!("last known good release: {version}")));
-    lines.extend(policy.since.map(|since| format!("offers this release since {since}")));
-    if policy.version.is_some() {
+    lines.extend(policy.rollback_target(now).map(|version| format!("last known good release: {version}")));
+    if !policy.offers.is_empty() {
         let limits = policy.halt.iter().chain([&FAILED_EVERYWHERE]).map(halt_text).collect::<Vec<_>>();
         lines.push(format!("halts automatically {}", limits.join(", or ")));
     }
@@ -328,7 +326,6 @@ fn render_details(row: &ChannelRow, painter: Painter) -> String {
             "{votes_failed} of {votes} machines count as failed for the automatic halt. A machine that stopped reporting counts as failed; newcomers, and what was reported before the last `resume`, do not count"
         )
     }));
-    lines.extend(policy.allow_downgrade_to.as_ref().map(|version| format!("machines may downgrade to {version}")));
     if !policy.yanked.is_empty() {
         lines.push(format!("yanked: {}", comma_list(&policy.yanked)));
     }
@@ -355,42 +352,4 @@ fn comma_list(all: impl IntoIterator<Item = impl ToString>) -> String {
 /// Indents the lines and makes them safe for a terminal.
 fn indented(lines: &[String]) -> String {
     lines.iter().fold(String::new(), |text, line| text + "  " + &printable(line) + "\n")
-}
-
-#[cfg(test)]
-mod tests {
-    use updraft_protocol::rollout::{ChannelPolicy, HaltThreshold, PercentStage, Rollout};
-
-    use super::*;
-
-    #[test]
-    fn a_halt_without_reported_failures_is_explained() {
-        let policy = ChannelPolicy {
-            version: Some(Version::new(1, 0, 0)),
-            paused: true,
-            paused_at: Some(UtcTime::from_unix(100)),
-            pause_reason: Some("4 of 8 nodes failed".to_owned()),
-            rollout: Rollout {
-                stages: vec![PercentStage { percent: 100, at: UtcTime::from_unix(3_700) }],
-                ..Rollout::full()
-            },
-            halt: Some(HaltThreshold { failures_percent: 50, min_reports: 5, silence_s: None }),
-            ..ChannelPolicy::default()
-        };
-        let mut row = ChannelRow {
-            product: "app".parse().expect("a name"),
-            channel: Channel::stable(),
-            policy,
-            rollout_percent: 100,
-            floor: None,
-            outcomes: Some(InstallTally { failed: 0, votes: 8, votes_failed: 4, ..InstallTally::default() }),
-        };
-        let explained = "4 of 8 machines count as failed for the automatic halt. A machine that stopped";
-        let text = render_details(&row, Painter::new(false));
-        assert!(text.contains(explained), "{text}");
-        assert!(text.contains("100 % 1h after `resume`"), "the clock of the stages stands: {text}");
-        assert!(text.contains("if 50 % of the machines fail, once at least 5 reported, or if 100 %"), "{text}");
-        row.outcomes = Some(InstallTally { failed: 4, votes: 8, votes_failed: 4, ..InstallTally::default() });
-        assert!(!render_details(&row, Painter::new(false)).contains("count as failed"), "the table says it");
-    }
 }

@@ -43,7 +43,9 @@ fn rollout(row: &ReleaseRow) -> String {
     if row.channels.is_empty() {
         return String::new();
     }
-    row.rollout_labels.iter().fold(format!("{} %", row.rollout_percent), |text, label| format!("{text}, {label}"))
+    row.rollout_labels
+        .iter()
+        .fold(format!("{} %", row.rollout_percent), |text, label| format!("{text}, {}={}", label.key, label.value))
 }
 
 /// The number of copies of the release that this node has uploaded.

@@ -133,7 +133,7 @@ fn channel_arguments_become_the_matching_request() {
     assert_eq!(asked("channel back editor:beta --to 1.1.0"), request("beta", back, false));
     let pause = Change::Pause { reason: Some("broken".to_owned()) };
     assert_eq!(asked("channel pause editor --reason broken"), request("stable", pause, false));
-    assert_eq!(asked("channel resume editor:beta"), request("beta", Change::Resume {}, false));
+    assert_eq!(asked("channel resume editor:beta"), request("beta", Change::Resume { version: None }, false));
     assert_eq!(
         asked("channel yank editor 1.1.0 --undo"),
         request("stable", Change::Yank { version, undo: true }, false)

@@ -4,9 +4,10 @@ use semver::Version;
 use serde::{Deserialize, Serialize};
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::rollout::ChannelPolicy;
+use updraft_protocol::rollout::legacy::ReleasePointer;
 
 use super::views::Schema;
-use crate::engine::fleet::halt::InstallTally;
+use crate::engine::fleet::tally::InstallTally;
 use crate::engine::publish::policy::Change;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +32,9 @@ pub struct ChannelsView {
 pub struct ChannelRow {
     pub product: Product,
     pub channel: Channel,
+    /// The newest offer, in the fields that responses have had since 0.1.0.
+    #[serde(flatten)]
+    pub pointer: ReleasePointer,
     /// The channel's signed policy. Fields that have their default value are left out of the JSON.
     #[serde(flatten)]
     pub policy: ChannelPolicy,
@@ -50,6 +54,9 @@ pub struct ChannelChangeView {
     pub channel: ChannelRow,
     pub changes: Vec<String>,
     pub warnings: Vec<String>,
+    /// Whether a person should confirm the change, for a reason in `warnings`.
+    #[serde(default)]
+    pub needs_confirmation: bool,
     pub dry_run: bool,
     /// The version of the metadata that announces the change. `None` for a dry run.
     pub timestamp_version: Option<u64>,

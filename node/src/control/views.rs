@@ -13,7 +13,7 @@ pub(crate) use updraft_protocol::members::Standing;
 use updraft_protocol::names::{Channel, Platform, Product};
 use updraft_protocol::node_status::Label;
 use updraft_protocol::peer::PeerId;
-use updraft_protocol::rollout::LabelStage;
+use updraft_protocol::rollout::legacy::LabelStage;
 use updraft_protocol::time::UtcTime;
 
 use super::gc::DiskView;

@@ -147,7 +147,7 @@ impl PreviousRelease {
     fn find(request: &PublishRequest, view: &CatalogView, store: &Store) -> Option<Self> {
         let id = &request.id();
         let policy = view.channels.get(&(id.product.clone(), request.channel.clone()))?;
-        let release = view.release(&id.product, policy.version.as_ref()?, &id.platform)?;
+        let release = view.release(&id.product, policy.newest_version()?, &id.platform)?;
         let stored = store
             .get(&release.artifact)
             .filter(|stored| stored.is_complete() && release.format != ArtifactFormat::File)?;

@@ -1,29 +1,19 @@
 //! A rollout as people write it: `ring=lab@now,10@+1d,100@+3d`.
 //!
-//! Times may be relative; they become the absolute times of a [`Rollout`] when the policy is signed.
+//! The gaps between the times become the soak times of an [`Offer`](super::Offer).
 
 use std::fmt;
 use std::str::FromStr;
 
-use super::{LabelStage, PercentStage, Rollout};
+use super::{RolloutStage, StageTarget};
 use crate::limits::MAX_ROLLOUT_STAGES;
-use crate::node_status::{Label, parse_label};
 use crate::text::quote;
 use crate::time::UtcTime;
 use crate::units::{duration_text, parse_duration};
 
-/// The nodes that a stage selects.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
-enum StageSelector {
-    /// This percentage of the nodes.
-    Percent(u8),
-    /// All nodes with this label: its key and its value.
-    Labelled(Label, Label),
-}
-
 /// The start time of a stage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-enum StageTime {
+pub(super) enum StageTime {
     /// This many seconds after the policy is signed.
     After(u64),
     At(UtcTime),
@@ -31,7 +21,7 @@ enum StageTime {
 
 /// The stages of a rollout, whose times may still be relative. In JSON, a string such as `ring=lab@now,10@+1d,100@+3d`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct RolloutSchedule(Vec<(StageSelector, StageTime)>);
+pub struct RolloutSchedule(pub(super) Vec<(StageTarget, StageTime)>);
 
 /// Error for a text that is not a valid rollout schedule.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -55,45 +45,52 @@ impl RolloutSchedule {
         self.0.iter().all(|(_, when)| matches!(when, StageTime::After(_)))
     }
 
-    /// Resolves the schedule to a rollout that is signed at `now`.
+    /// The machines that each stage is for.
+    pub fn targets(&self) -> impl Iterator<Item = &StageTarget> {
+        self.0.iter().map(|(target, _)| target)
+    }
+
+    /// Resolves the schedule to the stages of a rollout that begins at `now`, in the order of their times. Stages that
+    /// add no machine are left out.
     ///
     /// # Errors
     ///
     /// [`InvalidSchedule::Order`] if a percentage stage is earlier or smaller than the previous one.
-    pub fn resolve(&self, now: UtcTime) -> Result<Rollout, InvalidSchedule> {
-        let (mut stages, mut labels): (Vec<PercentStage>, Vec<LabelStage>) = (Vec::new(), Vec::new());
+    pub fn resolve(&self, now: UtcTime) -> Result<Vec<RolloutStage>, InvalidSchedule> {
+        let time_of = |when: StageTime| match when {
+            StageTime::After(seconds) => now.plus_seconds(i64::try_from(seconds).unwrap_or(i64::MAX)),
+            StageTime::At(time) => time,
+        };
+        let (mut timed, mut before) = (Vec::new(), None);
         for stage in &self.0 {
-            let at = match stage.1 {
-                StageTime::After(seconds) => now.plus_seconds(i64::try_from(seconds).unwrap_or(i64::MAX)),
-                StageTime::At(time) => time,
-            };
-            match stage.0.clone() {
-                StageSelector::Percent(percent) => {
-                    if stages.last().is_some_and(|before| at < before.at || percent < before.percent) {
-                        return Err(InvalidSchedule::Order(stage_text(stage)));
-                    }
-                    stages.push(PercentStage { percent, at });
+            if let StageTarget::Percent(percent) = stage.0 {
+                let (least, earliest) = before.unwrap_or((0, time_of(stage.1)));
+                if percent < least || time_of(stage.1) < earliest {
+                    return Err(InvalidSchedule::Order(stage_text(stage)));
                 }
-                StageSelector::Labelled(key, value) => labels.push(LabelStage { key, value, at }),
+                before = Some((percent, time_of(stage.1)));
+                if percent == least {
+                    continue;
+                }
+            }
+            timed.push(stage);
+        }
+        timed.sort_by_key(|(_, when)| time_of(*when));
+        let (mut stages, mut previous) = (Vec::new(), now);
+        for (target, when) in timed {
+            let at = time_of(*when).max(now);
+            let (delay_s, not_before) = match when {
+                StageTime::After(_) => (at.seconds_since(previous).unsigned_abs(), None),
+                StageTime::At(_) => (0, Some(at).filter(|at| *at > now)),
+            };
+            stages.push(RolloutStage { to: target.clone(), delay_s, not_before });
+            previous = at;
+            if *target == StageTarget::EVERYBODY {
+                break;
             }
         }
-        let times = stages.iter().map(|stage| stage.at).chain(labels.iter().map(|stage| stage.at));
-        let start = times.min().unwrap_or(now);
-        if stages.is_empty() {
-            // An empty list of stages would mean all nodes.
-            stages.push(PercentStage { percent: 0, at: start });
-        } else if labels.is_empty() && stages.iter().all(|stage| stage.percent == 100) {
-            // A rollout to all nodes at once needs no stages.
-            stages.clear();
-        }
-        Ok(Rollout { start, stages, labels })
+        Ok(stages)
     }
-}
-
-fn percentage(text: &str) -> Option<u8> {
-    let digits = text.trim_end_matches('%');
-    let is_number = digits.bytes().all(|byte| byte.is_ascii_digit());
-    digits.parse().ok().filter(|percent| is_number && *percent <= 100)
 }
 
 impl FromStr for RolloutSchedule {
@@ -108,12 +105,7 @@ impl FromStr for RolloutSchedule {
             let part = part.trim();
             let invalid = || InvalidSchedule::Stage(quote(part));
             let (selector, when) = part.rsplit_once('@').ok_or_else(invalid)?;
-            let selector = if selector.contains('=') {
-                let (key, value) = parse_label(selector).ok_or_else(invalid)?;
-                StageSelector::Labelled(key, value)
-            } else {
-                StageSelector::Percent(percentage(selector).ok_or_else(invalid)?)
-            };
+            let selector = selector.parse().map_err(|_| invalid())?;
             let when = match (when, when.strip_prefix('+')) {
                 ("now", _) => StageTime::After(0),
                 (_, Some(duration)) => StageTime::After(parse_duration(duration).map_err(|_| invalid())?),
@@ -132,11 +124,7 @@ impl FromStr for RolloutSchedule {
 
 crate::json_as_text!(RolloutSchedule);
 
-fn stage_text((selector, when): &(StageSelector, StageTime)) -> String {
-    let selector = match selector {
-        StageSelector::Percent(percent) => percent.to_string(),
-        StageSelector::Labelled(key, value) => format!("{key}={value}"),
-    };
+fn stage_text((selector, when): &(StageTarget, StageTime)) -> String {
     match when {
         StageTime::After(0) => format!("{selector}@now"),
         StageTime::After(seconds) => format!("{selector}@+{}", duration_text(*seconds)),
@@ -161,38 +149,28 @@ mod tests {
     }
 
     #[test]
-    fn a_schedule_becomes_stages_from_the_time_of_signing() {
-        let schedule: RolloutSchedule = "10@now,50%@+1d, 100@2027-01-18T08:00:00Z".parse().expect("a schedule");
-        let rollout = schedule.resolve(at(0)).expect("in order");
-        let stages: Vec<(u8, UtcTime)> = rollout.stages.iter().map(|stage| (stage.percent, stage.at)).collect();
-        assert_eq!(stages, [(10, at(0)), (50, at(86_400)), (100, at(3 * 86_400))]);
-        assert_eq!(rollout.start, at(0));
-    }
-
-    #[test]
-    fn everybody_at_once_has_no_stages() {
-        let everybody: RolloutSchedule = "100@now".parse().expect("a schedule");
-        let rollout = everybody.resolve(at(5)).expect("in order");
-        assert_eq!(rollout, Rollout { start: at(5), ..Rollout::full() });
-        assert!(rollout.is_full_at(at(5)) && !rollout.is_full_at(at(4)));
-    }
-
-    #[test]
-    fn labels_come_beside_the_stages_for_everybody() {
-        let rollout = |text: &str| text.parse::<RolloutSchedule>().expect(text).resolve(at(0)).expect("in order");
-        let lab = |seconds| LabelStage {
-            key: "ring".parse().expect("a label"),
-            value: "lab".parse().expect("a label"),
-            at: at(seconds),
-        };
-        for (text, start, stages, labels) in [
-            ("ring=lab@now,10@+1d,100@+3d", 0, vec![(10, 86_400), (100, 3 * 86_400)], vec![lab(0)]),
-            ("ring=lab@now,100@+1d", 0, vec![(100, 86_400)], vec![lab(0)]),
-            ("10@now,ring = lab@+1h,100@+1d", 0, vec![(10, 0), (100, 86_400)], vec![lab(3_600)]),
-            ("ring=lab@+1h", 3_600, vec![(0, 3_600)], vec![lab(3_600)]),
+    fn the_gaps_between_the_times_become_delays_and_a_fixed_time_is_a_not_before() {
+        for (text, expected) in [
+            ("100@now", vec![("100", 0, None)]),
+            (
+                "10@now,50%@+1d, 100@2027-01-18T08:00:00Z",
+                vec![("10", 0, None), ("50", 86_400, None), ("100", 0, Some(3))],
+            ),
+            (
+                "10@+1d,ring = lab@+1h,100@+2d",
+                vec![("ring=lab", 3_600, None), ("10", 82_800, None), ("100", 86_400, None)],
+            ),
+            ("0@now,100@+1h,ring=late@+2h", vec![("100", 3_600, None)]),
+            ("all except ring=vip@now,all@+1s", vec![("all except ring=vip", 0, None), ("100", 1, None)]),
+            ("0@now", vec![]),
         ] {
-            let stages = stages.into_iter().map(|(percent, from)| PercentStage { percent, at: at(from) }).collect();
-            assert_eq!(rollout(text), Rollout { start: at(start), stages, labels }, "{text}");
+            let stage = |(to, delay_s, day): (&str, u64, Option<i64>)| RolloutStage {
+                to: to.parse().expect("a target"),
+                delay_s,
+                not_before: day.map(|day| at(day * 86_400)),
+            };
+            let stages = text.parse::<RolloutSchedule>().expect(text).resolve(at(0)).expect("in order");
+            assert_eq!(stages, expected.into_iter().map(stage).collect::<Vec<_>>(), "{text}");
         }
     }
 
@@ -220,13 +198,12 @@ mod tests {
             let mut later = 0;
             let stages = stages.into_iter().map(|(percent, wait)| {
                 later += wait;
-                (StageSelector::Percent(percent), StageTime::After(later))
+                (StageTarget::Percent(percent), StageTime::After(later))
             });
-            let label = |text: &str| text.parse::<Label>().expect("a label");
-            let labelled = labels.iter().map(|value| (StageSelector::Labelled(label("ring"), label(value)), StageTime::After(0)));
+            let labelled = labels.iter().map(|value| (format!("ring={value}").parse().expect("a label"), StageTime::After(0)));
             let schedule = RolloutSchedule(labelled.chain(stages).collect());
             prop_assert_eq!(schedule.to_string().parse(), Ok(schedule.clone()));
-            prop_assert!(schedule.resolve(at(0)).expect("in order").validate().is_ok());
+            prop_assert!(schedule.resolve(at(0)).is_ok());
         }
 
         #[test]

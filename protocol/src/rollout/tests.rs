@@ -1,145 +1,226 @@
-use super::*;
 use proptest::prelude::*;
+use serde_json::json;
+
+use super::*;
+use crate::node_status::{NodeStatus, parse_label};
+
+const DAY_S: i64 = 86_400;
+const PLAN: &str = "ring=lab@now,10@+1d,100@+3d";
 
 fn at(seconds: i64) -> UtcTime {
     UtcTime::from_unix(1_800_000_000 + seconds)
 }
 
-fn rollout(stages: &[(u8, i64)]) -> Rollout {
-    let stages = stages.iter().map(|&(percent, from)| PercentStage { percent, at: at(from) }).collect();
-    Rollout { start: at(0), stages, ..Rollout::full() }
-}
-
-fn label(text: &str) -> Label {
-    text.parse().expect("a label")
+fn v(minor: u64) -> Version {
+    Version::new(1, minor, 0)
 }
 
 fn ring(value: &str) -> Labels {
-    Labels::from([(label("ring"), label(value))])
+    parse_label(&format!("ring={value}")).into_iter().collect()
 }
 
-fn ring_at(value: &str, from: i64) -> LabelStage {
-    LabelStage { key: label("ring"), value: label(value), at: at(from) }
+/// An offer that began at time 0, with `open` stages open.
+fn offer(minor: u64, stages: &str, open: usize) -> Offer {
+    let stages = stages.parse::<RolloutSchedule>().expect("a schedule").resolve(at(0)).expect("in order");
+    Offer { open, ..Offer::new(v(minor), stages, at(0)) }
 }
 
-fn policy() -> ChannelPolicy {
-    ChannelPolicy {
-        version: Some(Version::new(1, 2, 3)),
-        rollout: rollout(&[(1, 0), (10, 100), (100, 200)]),
-        paused: true,
-        yanked: [Version::new(1, 2, 1), Version::new(1, 2, 2)].into(),
-        allow_downgrade_to: Some(Version::new(1, 1, 0)),
-        max_head_age_s: Some(3600),
-        ..ChannelPolicy::default()
+fn good(minor: u64) -> Offer {
+    Offer { passed_at: Some(at(0)), ..Offer::to_all(v(minor), at(0)) }
+}
+
+fn halted(minor: u64) -> Offer {
+    Offer { halt_reason: Some("1 of 1".to_owned()), ..offer(minor, PLAN, 1) }
+}
+
+fn policy(offers: impl Into<Vec<Offer>>) -> ChannelPolicy {
+    ChannelPolicy { offers: offers.into(), has_reports: true, ..ChannelPolicy::default() }
+}
+
+fn file_of(policy: &ChannelPolicy) -> Value {
+    serde_json::from_slice(&policy.encode()).expect("JSON")
+}
+
+fn parse(file: &Value) -> Result<ChannelPolicy, PolicyError> {
+    ChannelPolicy::parse(file.to_string().as_bytes())
+}
+
+#[test]
+fn a_stage_opens_only_with_a_signature_unless_the_channel_advances_by_the_clock() {
+    let opening = |policy: &ChannelPolicy, percentile, label, now| {
+        policy.opening(&policy.offers[0], percentile, &ring(label), at(now))
+    };
+    let mut staged = policy([offer(1, PLAN, 1)]);
+    assert_eq!(opening(&staged, 9_999, "lab", 0), RolloutOpening::Now);
+    assert_eq!(opening(&staged, 0, "shop", 30 * DAY_S), RolloutOpening::AfterResults);
+    staged.offers[0].passed_at = Some(at(50));
+    assert_eq!(opening(&staged, 999, "shop", 60), RolloutOpening::At(at(DAY_S + 50)));
+    assert_eq!(opening(&staged, 999, "shop", 2 * DAY_S), RolloutOpening::AfterResults, "the seed is down");
+    assert_eq!(opening(&staged, 1_000, "shop", 60), RolloutOpening::AfterResults);
+    for timed in [
+        ChannelPolicy { has_reports: false, ..staged.clone() },
+        ChannelPolicy { advance: AdvanceMode::Clock, ..staged },
+    ] {
+        assert_eq!(opening(&timed, 999, "shop", DAY_S), RolloutOpening::Now);
+        assert_eq!(opening(&timed, 1_000, "shop", DAY_S), RolloutOpening::At(at(3 * DAY_S)));
+    }
+    assert_eq!(opening(&policy([offer(1, "ring=lab@now", 1)]), 0, "shop", DAY_S), RolloutOpening::Never);
+    assert_eq!(opening(&policy([offer(1, "100@+1d", 0)]), 0, "shop", DAY_S), RolloutOpening::Now, "it is the first");
+}
+
+#[test]
+fn a_pause_and_a_halt_stop_the_clock() {
+    let pause = Some(ChannelPause { since: at(60), reason: None });
+    let paused = ChannelPolicy { pause, has_reports: false, ..policy([offer(1, PLAN, 1)]) };
+    let stopped = ChannelPolicy { has_reports: false, ..policy([halted(1)]) };
+    for policy in [paused, stopped] {
+        assert_eq!(policy.open_stages(&policy.offers[0], at(30 * DAY_S)), 1);
     }
 }
 
-/// Writes a policy, and reads it again.
-fn check_form(policy: &ChannelPolicy, expected: &str) {
-    assert_eq!(String::from_utf8(policy.encode()).expect("text"), expected);
-    assert_eq!(ChannelPolicy::parse(expected.as_bytes()).as_ref(), Ok(policy));
+#[test]
+fn the_rollback_target_is_the_newest_release_that_worked() {
+    let untried = Offer::to_all(v(3), at(0));
+    let mut policy = policy([good(0), good(1), halted(2), untried, offer(4, PLAN, 2), good(5)]);
+    assert_eq!(policy.rollback_target(at(0)), Some(&v(1)));
+    policy.yanked.insert(v(1));
+    assert_eq!(policy.rollback_target(at(0)), Some(&v(0)));
+    policy.has_reports = false;
+    assert_eq!(policy.rollback_target(at(0)), Some(&v(3)), "no success can be known");
 }
 
 #[test]
 fn a_policy_has_the_published_form() {
-    let form = concat!(
-        r#"{"allow_downgrade_to":"1.1.0","max_head_age_s":3600,"paused":true,"#,
-        r#""rollout":{"stages":[{"at":"2027-01-15T08:00:00Z","percent":1},{"at":"2027-01-15T08:01:40Z","percent":10},"#,
-        r#"{"at":"2027-01-15T08:03:20Z","percent":100}],"start":"2027-01-15T08:00:00Z"},"#,
-        r#""schema":1,"version":"1.2.3","yanked":["1.2.1","1.2.2"]}"#
-    );
-    check_form(&policy(), form);
-
-    let rollout = Rollout { labels: vec![ring_at("lab", 0)], ..rollout(&[(100, 100)]) };
-    let form = concat!(
-        r#"{"paused":false,"rollout":{"labels":[{"at":"2027-01-15T08:00:00Z","key":"ring","value":"lab"}],"#,
-        r#""stages":[{"at":"2027-01-15T08:01:40Z","percent":100}],"start":"2027-01-15T08:00:00Z"},"#,
-        r#""schema":1,"yanked":[]}"#
-    );
-    check_form(&ChannelPolicy { rollout, ..ChannelPolicy::default() }, form);
+    let mut policy = policy([good(1), offer(2, PLAN, 1)]);
+    policy.past.insert(v(0), PastOffer::Good);
+    let mut file = file_of(&policy);
+    assert!(file["rollouts"]["projection"].take().is_string());
+    let start = "2027-01-15T08:00:00Z";
+    let stages = json!([{"to": "ring=lab"}, {"to": "10", "delay_s": 86_400}, {"to": "100", "delay_s": 172_800}]);
+    let offers = json!([
+        {"version": "1.1.0", "since": start, "stages": [{"to": "100"}], "open": 1, "opened_at": start, "passed_at": start},
+        {"version": "1.2.0", "since": start, "stages": stages, "open": 1, "opened_at": start},
+    ]);
+    let expected = json!({
+        "schema": 1, "version": "1.2.0", "since": start, "paused": false, "yanked": [],
+        "rollout": {"start": start, "stages": [{"percent": 0, "at": start}], "labels": [{"key": "ring", "value": "lab", "at": start}]},
+        // Machines with 0.1.0 that still run 1.0.0 get 1.1.0 while they wait.
+        "previous": "1.1.0", "recalled": ["1.0.0"],
+        "rollouts": {"offers": offers, "past": {"1.0.0": "good"}, "has_reports": true, "projection": null},
+    });
+    assert_eq!(file, expected);
+    assert_eq!(ChannelPolicy::parse(&policy.encode()), Ok(policy));
 }
 
 #[test]
-fn what_a_channel_keeps_has_the_published_form() {
-    let policy = ChannelPolicy {
-        version: Some(Version::new(1, 2, 4)),
-        since: Some(at(0)),
-        paused: true,
-        paused_at: Some(at(0)),
-        pause_reason: Some("2 of 5 nodes failed".to_owned()),
-        resumed_at: Some(at(100)),
-        halt: Some(HaltThreshold { failures_percent: 20, min_reports: 5, silence_s: Some(3_600) }),
-        plan: "ring=lab@now,100@+1d".parse().ok(),
-        previous: Some(Version::new(1, 2, 3)),
-        recalled: [Version::new(1, 2, 2)].into(),
-        is_halted: true,
-        is_urgent: true,
-        turns: vec!["group=web:1".parse().expect("a group")],
-        assigned_to: ["all", "site=berlin"].into_iter().map(|text| text.parse().expect("machines")).collect(),
-        instead_of: ["editor".parse().expect("a name")].into(),
-        ..ChannelPolicy::default()
-    };
-    let form = concat!(
-        r#"{"assigned_to":["site=berlin","all"],"halt":{"failures_percent":20,"min_reports":5,"silence_s":3600},"#,
-        r#""instead_of":["editor"],"is_halted":true,"is_urgent":true,"pause_reason":"2 of 5 nodes failed","#,
-        r#""paused":true,"paused_at":"2027-01-15T08:00:00Z","plan":"ring=lab@now,100@+1d","previous":"1.2.3","#,
-        r#""recalled":["1.2.2"],"resumed_at":"2027-01-15T08:01:40Z","rollout":{"start":"1970-01-01T00:00:00Z"},"schema":1,"#,
-        r#""since":"2027-01-15T08:00:00Z","turns":[{"at_once":1,"key":"group","value":"web"}],"version":"1.2.4","#,
-        r#""yanked":[]}"#
-    );
-    check_form(&policy, form);
+fn machines_with_0_1_0_are_not_offered_a_halted_release() {
+    let file = file_of(&policy([good(1), halted(2)]));
+    assert_eq!((&file["version"], &file["paused"]), (&json!("1.1.0"), &json!(false)));
+    assert_eq!(file_of(&policy([halted(2)]))["paused"], true);
 }
 
 #[test]
-fn a_plan_has_only_relative_times() {
-    let bad = ChannelPolicy { plan: "10@now,100@2027-01-18T08:00:00Z".parse().ok(), ..policy() };
-    assert_eq!(bad.validate(), Err(PolicyError::Plan));
+fn machines_with_0_1_0_match_no_compound_selector() {
+    let compound = "ring=lab except site=paris";
+    let stages = format!("{compound}@now,100@+1d");
+    let assigned_to = [compound, "site=berlin"].iter().map(|text| text.parse().expect("a selector")).collect();
+    let policy = ChannelPolicy { plan: stages.parse().ok(), assigned_to, ..policy([offer(1, &stages, 1)]) };
+    let file = file_of(&policy);
+    assert_eq!((&file["assigned_to"], &file["plan"]), (&json!(["site=berlin"]), &json!("100@+1d")));
+    assert!(file["rollout"]["labels"].is_null());
+    assert_eq!(parse(&file).as_ref(), Ok(&policy));
+    let old = NodeStatus { labels: ring("lab"), ..NodeStatus::default() };
+    let new = NodeStatus { platform: Some(crate::names::Platform::any()), ..old.clone() };
+    assert_eq!([old, new].map(|status| legacy::stage_of(&policy, &policy.offers[0], 0, &status)), [Some(1), Some(0)]);
+}
+
+/// A file as 0.1.0 wrote it, a day into a rollout.
+fn file_of_0_1_0() -> Value {
+    json!({
+        "schema": 1, "version": "1.2.0", "previous": "1.1.0", "since": at(0), "paused": false, "yanked": [], "plan": PLAN,
+        "rollout": {
+            "start": at(0),
+            "stages": [{"percent": 10, "at": at(DAY_S)}, {"percent": 100, "at": at(3 * DAY_S)}],
+            "labels": [{"key": "ring", "value": "lab", "at": at(0)}],
+        },
+    })
 }
 
 #[test]
-fn a_pause_skips_no_stage() {
-    let mut policy = ChannelPolicy {
-        rollout: Rollout { labels: vec![ring_at("lab", 50)], ..rollout(&[(1, 0), (10, 100), (100, 200)]) },
-        paused: true,
-        paused_at: Some(at(60)),
-        ..ChannelPolicy::default()
-    };
-    assert_eq!((policy.rollout_time(at(1_060)), policy.rollout_time(at(5))), (at(60), at(5)), "it never runs ahead");
-    policy.rollout.shift(at(60), 1_000);
-    let later = Rollout { labels: vec![ring_at("lab", 50)], ..rollout(&[(1, 0), (10, 1_100), (100, 1_200)]) };
-    assert_eq!(policy.rollout, later);
-    policy.paused = false;
-    assert_eq!(policy.rollout_time(at(1_060)), at(1_060));
+fn a_file_of_0_1_0_is_two_offers_that_advance_by_the_clock() {
+    let mut file = file_of_0_1_0();
+    let expected =
+        ChannelPolicy { plan: PLAN.parse().ok(), has_reports: false, ..policy([good(1), offer(2, PLAN, 0)]) };
+    assert_eq!(parse(&file).as_ref(), Ok(&expected));
+    assert_eq!(file_of(&expected)["rollout"], file["rollout"]);
+
+    for (field, value) in [("paused", json!(true)), ("is_halted", json!(true)), ("paused_at", json!(at(2 * DAY_S)))] {
+        file[field] = value;
+    }
+    let found = parse(&file).expect("a policy");
+    assert!(found.pause.is_none() && found.is_halted(&v(2)));
+    assert_eq!(found.percent_at(&found.offers[1], at(30 * DAY_S)), 10);
+}
+
+#[test]
+fn a_change_by_a_seed_with_0_1_0_holds() {
+    let before = policy([good(0), good(1), halted(2)]);
+    let mut file = file_of(&before);
+    file["yanked"] = json!(["0.9.0"]);
+    assert_eq!(parse(&file).expect("a policy").offers, before.offers, "the pointer is as it was");
+    (file["previous"], file["version"]) = (json!("1.1.0"), json!("1.3.0"));
+    let found = parse(&file).expect("a policy");
+    assert_eq!(found.offers.iter().map(|offer| offer.version.minor).collect::<Vec<_>>(), [1, 3]);
+    assert!(found.is_halted(&v(2)));
 }
 
 #[test]
 fn fields_of_a_later_version_are_preserved() {
-    let text =
-        r#"{"future":{"a":[1]},"paused":false,"rollout":{"start":"1970-01-01T00:00:00Z"},"schema":1,"yanked":[]}"#;
-    let policy = ChannelPolicy::parse(text.as_bytes()).expect("a policy");
-    assert_eq!(String::from_utf8(policy.encode()).expect("text"), text);
-}
-
-#[test]
-fn a_threshold_or_a_reason_out_of_bounds_is_refused() {
-    let zero = HaltThreshold { failures_percent: 0, min_reports: 5, silence_s: None };
-    let bad = ChannelPolicy { halt: Some(zero), ..policy() };
-    assert!(matches!(ChannelPolicy::parse(&bad.encode()), Err(PolicyError::Halt(_))));
-    let bad = ChannelPolicy { pause_reason: Some("x".repeat(513)), ..policy() };
-    assert_eq!(ChannelPolicy::parse(&bad.encode()), Err(PolicyError::Reason { found: 513 }));
-}
-
-#[test]
-fn a_reason_may_have_several_lines() {
-    let policy = ChannelPolicy { pause_reason: Some("it crashes\n\tsee ticket 42\0".to_owned()), ..policy() };
-    assert_eq!(ChannelPolicy::parse(&policy.encode()), Ok(policy));
+    let mut file = file_of(&policy([good(1)]));
+    file["future"] = json!({"a": [1]});
+    file["rollouts"]["offers"][0]["future"] = json!(2);
+    assert_eq!(file_of(&parse(&file).expect("a policy")), file);
 }
 
 #[test]
 fn what_a_policy_leaves_out_means_everybody_at_once() {
     let found = ChannelPolicy::parse(br#"{"schema":1,"version":"1.0.0","future":[1]}"#).expect("a policy");
-    assert!(found.rollout.is_full_at(at(0)) && !found.paused && found.yanked.is_empty());
+    assert!(found.is_good(&found.offers[0], at(0)) && found.pause.is_none() && found.yanked.is_empty());
     assert_eq!(ChannelPolicy::parse(&ChannelPolicy::default().encode()), Ok(ChannelPolicy::default()));
+}
+
+#[test]
+fn a_policy_out_of_bounds_is_refused() {
+    let fine = policy([good(1)]);
+    let pause = |reason: String| Some(ChannelPause { since: at(0), reason: Some(reason) });
+    let zero = HaltThreshold { failures_percent: 0, min_reports: 5, silence_s: None };
+    let long = |minor| format!("1.{minor}.0-{}", "x".repeat(100)).parse().expect("a version");
+    let error = |policy: ChannelPolicy| policy.validate().expect_err("out of bounds");
+    assert_eq!(
+        error(ChannelPolicy { plan: "100@2027-01-18T08:00:00Z".parse().ok(), ..fine.clone() }),
+        PolicyError::Plan
+    );
+    assert!(matches!(error(ChannelPolicy { halt: Some(zero), ..fine.clone() }), PolicyError::Halt(_)));
+    assert!(matches!(
+        error(ChannelPolicy { pause: pause("x".repeat(513)), ..fine.clone() }),
+        PolicyError::Reason { .. }
+    ));
+    let yanked = (0..200).map(long).collect();
+    assert!(matches!(error(ChannelPolicy { yanked, ..fine.clone() }), PolicyError::TooLarge { .. }));
+    assert_eq!(error(policy([good(2), good(1)])), PolicyError::Offer(v(1)));
+    assert_eq!(error(policy([offer(1, PLAN, 4)])), PolicyError::Offer(v(1)));
+    assert!(matches!(error(policy((0..17).map(good).collect::<Vec<_>>())), PolicyError::TooMany { .. }));
+    assert_eq!(ChannelPolicy { pause: pause("two\n\tlines\0".to_owned()), ..fine }.validate(), Ok(()));
+}
+
+#[test]
+fn stages_of_0_1_0_that_shrink_or_go_back_in_time_are_refused() {
+    for stages in [&[(10, 0), (5, 100)][..], &[(10, 100), (20, 0)], &[(101, 0)], &[(1, 0); 33]] {
+        let mut file = file_of_0_1_0();
+        file["rollout"]["stages"] =
+            stages.iter().map(|(percent, s)| json!({"percent": percent, "at": at(*s)})).collect();
+        assert!(matches!(parse(&file), Err(PolicyError::Stages { .. } | PolicyError::TooMany { .. })), "{stages:?}");
+    }
 }
 
 #[test]
@@ -148,66 +229,6 @@ fn a_policy_of_another_schema_is_refused() {
     for bad in ["{}", "[1]", "1", r#"{"schema":"1"}"#, r#"{"schema":1,"schema":1}"#, r#"{"schema":1,"paused":"no"}"#] {
         assert!(matches!(ChannelPolicy::parse(bad.as_bytes()), Err(PolicyError::Malformed(_))), "{bad}");
     }
-}
-
-#[test]
-fn stages_that_shrink_or_go_back_in_time_are_refused() {
-    for stages in [&[(10, 0), (5, 100)][..], &[(10, 100), (20, 0)], &[(101, 0)]] {
-        let bad = ChannelPolicy { rollout: rollout(stages), ..policy() };
-        assert!(matches!(ChannelPolicy::parse(&bad.encode()), Err(PolicyError::Stages { .. })), "{stages:?}");
-    }
-}
-
-#[test]
-fn a_policy_is_bounded() {
-    let bad = ChannelPolicy { rollout: rollout(&[(1, 0); MAX_ROLLOUT_STAGES + 1]), ..policy() };
-    assert!(matches!(ChannelPolicy::parse(&bad.encode()), Err(PolicyError::TooMany { .. })));
-    let labels = vec![ring_at("lab", 0); MAX_ROLLOUT_STAGES + 1];
-    let bad = ChannelPolicy { rollout: Rollout { labels, ..Rollout::full() }, ..policy() };
-    assert!(matches!(ChannelPolicy::parse(&bad.encode()), Err(PolicyError::TooMany { .. })));
-    let padded = [policy().encode(), vec![b' '; 20_000]].concat();
-    assert_eq!(ChannelPolicy::parse(&padded), Err(PolicyError::TooLarge { found: padded.len() }));
-}
-
-#[test]
-fn a_policy_that_would_be_too_large_may_not_be_published() {
-    let long = |minor| format!("1.{minor}.0-{}", "x".repeat(100)).parse().expect("a version");
-    let policy = ChannelPolicy { yanked: (0..200).map(long).collect(), ..policy() };
-    let found = policy.encode().len();
-    assert_eq!(policy.validate(), Err(PolicyError::TooLarge { found }));
-    assert_eq!(ChannelPolicy::parse(&policy.encode()), Err(PolicyError::TooLarge { found }));
-}
-
-#[test]
-fn a_node_learns_when_the_rollout_reaches_it() {
-    let staged = rollout(&[(1, 10), (50, 20)]);
-    assert_eq!(staged.opens_at(99, &Labels::new(), at(10)), RolloutOpening::Now);
-    assert_eq!(staged.opens_at(100, &Labels::new(), at(10)), RolloutOpening::At(at(20)));
-    assert_eq!(staged.opens_at(0, &Labels::new(), at(0)), RolloutOpening::At(at(10)));
-    assert_eq!(staged.opens_at(5000, &Labels::new(), at(30)), RolloutOpening::Never);
-    assert_eq!(Rollout::full().opens_at(PERCENTILE_STEPS - 1, &Labels::new(), at(0)), RolloutOpening::Now);
-    assert_eq!(rollout(&[]).opens_at(0, &Labels::new(), at(-1)), RolloutOpening::At(at(0)));
-    assert_eq!(rollout(&[(100, -50)]).opens_at(0, &Labels::new(), at(-1)), RolloutOpening::At(at(0)));
-}
-
-#[test]
-fn a_node_installs_at_its_earliest_stage_by_label_or_percentage() {
-    let labels = vec![ring_at("office", 15), ring_at("lab", 5)];
-    let staged = Rollout { labels, ..rollout(&[(1, 10), (50, 20)]) };
-    let opens_at = |bucket, value, now| staged.opens_at(bucket, &ring(value), at(now));
-    assert_eq!(opens_at(9_999, "lab", 0), RolloutOpening::At(at(5)));
-    assert_eq!(opens_at(9_999, "lab", 5), RolloutOpening::Now);
-    assert_eq!(opens_at(9_999, "office", 5), RolloutOpening::At(at(15)));
-    assert_eq!(opens_at(0, "office", 5), RolloutOpening::At(at(10)), "its share comes first");
-    assert_eq!(opens_at(9_999, "shop", 5), RolloutOpening::Never);
-    assert_eq!(staged.labels_at(at(5)).map(ToString::to_string).collect::<Vec<_>>(), ["ring=lab"]);
-    assert_eq!(Rollout { stages: Vec::new(), ..staged.clone() }.labels_at(at(5)).count(), 0, "all nodes may install");
-    let later = Rollout { start: at(8), ..staged };
-    assert_eq!(
-        later.opens_at(9_999, &ring("lab"), at(5)),
-        RolloutOpening::At(at(8)),
-        "nobody installs before the start"
-    );
 }
 
 #[test]
@@ -236,32 +257,48 @@ fn another_artifact_shuffles_the_nodes() {
     assert!(a.iter().filter(|node| b.contains(node)).count() < 10);
 }
 
-prop_compose! {
-    fn any_rollout()(start in -100..100_i64, stages in prop::collection::vec((0..=100_u8, -100..100_i64), 0..6)) -> Rollout {
-        let stages = stages.into_iter().map(|(percent, from)| PercentStage { percent, at: at(from) }).collect();
-        Rollout { start: at(start), stages, ..Rollout::full() }
-    }
+fn any_policy() -> impl Strategy<Value = ChannelPolicy> {
+    let plan =
+        prop::sample::select(vec!["100@now", "100@+1d", PLAN, "0@now", "all except ring=lab@now,50@+1h,100@+2d"]);
+    let offers = prop::collection::vec((plan, 0..4_usize, any::<[bool; 3]>()), 0..5);
+    (offers, any::<[bool; 2]>()).prop_map(|(offers, [has_reports, is_paused])| {
+        let mut policy = ChannelPolicy { has_reports, ..ChannelPolicy::default() };
+        policy.pause = is_paused.then_some(ChannelPause { since: at(DAY_S), reason: None });
+        for (minor, (plan, open, [has_passed, is_halted, is_yanked])) in (0..).zip(offers) {
+            let mut offer = offer(minor, plan, 0);
+            offer.open = open.min(offer.stages.len());
+            offer.passed_at = has_passed.then_some(at(0));
+            offer.halt_reason = (is_halted && !is_yanked).then(String::new);
+            policy.yanked.extend((is_yanked && is_halted).then(|| v(minor)));
+            policy.offers.push(offer);
+        }
+        policy
+    })
 }
 
 proptest! {
     #[test]
-    fn a_rollout_never_shrinks_as_time_passes(rollout in any_rollout(), bucket in 0..PERCENTILE_STEPS, mut times in prop::collection::vec(-200..200_i64, 2)) {
-        times.sort_unstable();
-        let (earlier, later) = (at(times[0]), at(times[1]));
-        prop_assert!(rollout.percent_at(earlier) <= rollout.percent_at(later));
-        match rollout.opens_at(bucket, &Labels::new(), earlier) {
-            RolloutOpening::Now => prop_assert_eq!(rollout.opens_at(bucket, &Labels::new(), later), RolloutOpening::Now),
-            RolloutOpening::At(then) => {
-                let expected = if then <= later { RolloutOpening::Now } else { RolloutOpening::At(then) };
-                prop_assert_eq!(rollout.opens_at(bucket, &Labels::new(), later), expected);
-            }
-            RolloutOpening::Never => prop_assert_eq!(rollout.opens_at(bucket, &Labels::new(), later), RolloutOpening::Never),
+    fn a_policy_round_trips_and_catching_up_opens_nothing(policy in any_policy(), earlier in 0..3 * DAY_S, later in 0..3 * DAY_S) {
+        prop_assert_eq!(ChannelPolicy::parse(&policy.encode()), Ok(policy.clone()));
+        let (mut caught_up, now) = (policy.clone(), at(earlier + later));
+        caught_up.catch_up(at(earlier));
+        for (before, after) in policy.offers.iter().zip(&caught_up.offers) {
+            prop_assert_eq!(policy.open_stages(before, now), caught_up.open_stages(after, now));
         }
     }
 
+    /// Without the list, the file means what it means to 0.1.0.
     #[test]
-    fn the_opening_time_and_the_percentage_agree(rollout in any_rollout(), bucket in 0..PERCENTILE_STEPS, now in -200..200_i64) {
-        let open = rollout.opens_at(bucket, &Labels::new(), at(now)) == RolloutOpening::Now;
-        prop_assert_eq!(open, bucket < u16::from(rollout.percent_at(at(now))) * 100);
+    fn the_projection_offers_no_machine_more_than_the_list(policy in any_policy(), percentile in 0..PERCENTILE_STEPS, label in "lab|shop", now in 0..4 * DAY_S) {
+        let mut file = file_of(&policy);
+        file["rollouts"] = json!({});
+        let projection = parse(&file).expect("a policy");
+        let reaches = |policy: &ChannelPolicy, version: &Version| policy.offer(version).is_some_and(|offer| {
+            policy.is_active(offer) && policy.opening(offer, percentile, &ring(&label), at(now)) == RolloutOpening::Now
+        });
+        prop_assert!(policy.pause.is_none() || projection.pause.is_some() || projection.offers.iter().any(|offer| offer.halt_reason.is_some()));
+        for offer in &projection.offers {
+            prop_assert!(!reaches(&projection, &offer.version) || reaches(&policy, &offer.version));
+        }
     }
 }

@@ -12,6 +12,7 @@ use crate::limits::{
     MAX_REVOCATIONS, MAX_SESSION_ARTIFACTS,
 };
 use crate::node_status::{ClosedGate, NodeStatus};
+use crate::rollout::MAX_OFFERS;
 
 /// Maximum size of a human-readable text in a control message, in bytes.
 const MAX_TEXT_BYTES: usize = 256;
@@ -241,6 +242,7 @@ fn check_status(status: &NodeStatus) -> Result<(), TransferError> {
     require(status.labels.len() <= MAX_LABELS, "too many labels")?;
     require(status.products.len() <= MAX_REPORTED_PRODUCTS, "too many products")?;
     require(status.closed.len() <= MAX_CLOSED_GATES, "too many closed gates")?;
+    require(status.products.values().all(|record| record.results.len() <= MAX_OFFERS), "too many results")?;
     let mut installs = status.products.values().filter_map(|record| record.last.as_ref());
     installs.try_for_each(|last| check_text(&last.text, MAX_OUTCOME_TEXT_BYTES))?;
     status.closed.iter().try_for_each(|ClosedGate { gate, reason, .. }| {

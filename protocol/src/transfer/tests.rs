@@ -3,8 +3,10 @@ use crate::limits::{
     MAX_CLOSED_GATES, MAX_LABEL_BYTES, MAX_LABELS, MAX_NAME_BYTES, MAX_OUTCOME_TEXT_BYTES, MAX_REPORTED_PRODUCTS,
     MAX_VERSION_BYTES,
 };
+use crate::names::Platform;
 use crate::node_status::{ClosedGate, ProductRecord};
-use crate::outcome::{InstallOutcome, InstallReport, truncate_message};
+use crate::outcome::{InstallOutcome, InstallReport, InstallResult, truncate_message};
+use crate::rollout::MAX_OFFERS;
 use crate::time::UtcTime;
 use proptest::prelude::*;
 use serde_json::Value;
@@ -87,9 +89,12 @@ fn control() -> impl Strategy<Value = ControlMessage> {
                 let last = attempt(&closed.reason);
                 let record = ProductRecord {
                     runs: (opens_at > 1).then(|| Version::new(1, 0, 0)),
+                    results: InstallResult::of(&last).into_iter().collect(),
                     last: Some(last).filter(|last| !last.text.is_empty()),
+                    is_for_devices: opens_at > 2,
                 };
                 ControlMessage::Status(Box::new(NodeStatus {
+                    platform: (opens_at > 1).then(Platform::any),
                     name: labels.keys().next().map(|key| label(key)),
                     labels: labels.iter().map(|(key, value)| (label(key), label(value))).collect(),
                     products: [((closed.product.clone(), closed.channel.clone()), record)].into(),
@@ -194,7 +199,8 @@ fn status(products: impl IntoIterator<Item = (String, ProductRecord)>) -> NodeSt
 
 #[test]
 fn a_status_out_of_bounds_is_refused() {
-    let record = ProductRecord { runs: Some(Version::new(1, 0, 0)), last: Some(attempt("")) };
+    let record =
+        ProductRecord { runs: Some(Version::new(1, 0, 0)), last: Some(attempt("")), ..ProductRecord::default() };
     let status = status([("app".to_owned(), record)]);
     let message = ControlMessage::Status(Box::new(status.clone()));
     let long = || "x".repeat(MAX_OUTCOME_TEXT_BYTES + 1);
@@ -219,12 +225,18 @@ fn a_status_out_of_bounds_is_refused() {
 #[test]
 fn an_outcome_of_a_later_version_is_ignored_and_the_rest_of_the_status_counts() {
     let runs = Some(Version::new(1, 0, 0));
-    let said = status([("app".to_owned(), ProductRecord { runs: runs.clone(), last: Some(attempt("")) })]);
+    let said = status([(
+        "app".to_owned(),
+        ProductRecord { runs: runs.clone(), last: Some(attempt("")), ..ProductRecord::default() },
+    )]);
     let json = serde_json::to_string(&ControlMessage::Status(Box::new(said))).expect("plain data");
     let heard = ControlMessage::from_json(&json.replace("failed", "postponed"));
     assert_eq!(
         heard,
-        Ok(ControlMessage::Status(Box::new(status([("app".to_owned(), ProductRecord { runs, last: None })]))))
+        Ok(ControlMessage::Status(Box::new(status([(
+            "app".to_owned(),
+            ProductRecord { runs, ..ProductRecord::default() }
+        )]))))
     );
 }
 
@@ -235,7 +247,8 @@ fn the_longest_status_fits_a_frame() {
     let text = truncate_message(&"\"".repeat(MAX_OUTCOME_TEXT_BYTES));
     let version: Version = format!("1.0.0-{}", "x".repeat(MAX_VERSION_BYTES - 6)).parse().expect("a version");
     let last = InstallReport { version: version.clone(), outcome: InstallOutcome::RolledBack, ..attempt(&text) };
-    let record = ProductRecord { runs: Some(version), last: Some(last) };
+    let results = vec![InstallResult::of(&last).expect("an end"); MAX_OFFERS];
+    let record = ProductRecord { runs: Some(version), last: Some(last), results, is_for_devices: true };
     let closed = |number| ClosedGate {
         channel: name(0).parse().expect("a name"),
         gate: "x".repeat(32),
@@ -247,13 +260,15 @@ fn the_longest_status_fits_a_frame() {
         let channel = name(0).parse().expect("a name");
         ((name(number).parse().expect("a name"), channel), record.clone())
     });
-    let message = ControlMessage::Status(Box::new(NodeStatus {
+    let status = NodeStatus {
+        platform: Some(Platform::any()),
         name: Some(quotes(0)),
         labels: (0..MAX_LABELS).map(|number| (quotes(number), quotes(0))).collect(),
         agent: Some(quotes(0)),
         closed: (0..MAX_CLOSED_GATES).map(closed).collect(),
         products: products.collect(),
-    }));
+    };
+    let message = ControlMessage::Status(Box::new(status.within_frame()));
     let frame = message.to_frame();
     assert!(frame.len() <= MAX_CONTROL_FRAME_BYTES as usize, "{}", frame.len());
     assert_eq!(ControlMessage::decode(&frame[4..]), Ok(message));

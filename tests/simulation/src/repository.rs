@@ -13,7 +13,7 @@ use updraft_protocol::meta::MetaFile;
 use updraft_protocol::names::{Channel, Platform, Product, ReleaseId};
 use updraft_protocol::patch::Patch;
 use updraft_protocol::release::{ArtifactFormat, ManifestRef, Release, ReleaseContent, ReleaseNotes};
-use updraft_protocol::rollout::ChannelPolicy;
+use updraft_protocol::rollout::{ChannelPolicy, Offer, RolloutSchedule};
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::tuf::{
     DelegatedRole, ExpiryCheck, FileMeta, RoleName, RoleSigners, Root, Snapshot, TargetInfo, Targets, Timestamp,
@@ -119,6 +119,17 @@ pub fn release(product: &str, version: &str, bytes: &[u8]) -> (Release, Arc<Mani
     (release_of(product, version, &name, ArtifactFormat::File, &manifest, content), manifest)
 }
 
+/// A channel that has always offered `version` to all machines, and nothing else.
+pub fn offering(version: semver::Version) -> ChannelPolicy {
+    ChannelPolicy { offers: vec![Offer::to_all(version, UtcTime::EPOCH)], ..ChannelPolicy::default() }
+}
+
+/// A channel that offers `version` in these stages, which begin at `start` and advance by the clock.
+pub fn offering_in_stages(version: semver::Version, stages: &str, start: UtcTime) -> ChannelPolicy {
+    let stages = stages.parse::<RolloutSchedule>().expect("a schedule").resolve(start).expect("in order");
+    ChannelPolicy { offers: vec![Offer::new(version, stages, start)], ..ChannelPolicy::default() }
+}
+
 fn manifest_of(bytes: &[u8]) -> Arc<Manifest> {
     let mut builder = ManifestBuilder::new();
     builder.update(bytes);
@@ -209,7 +220,7 @@ impl TestRepository {
         let (release, manifest) = release("app", version, bytes);
         let release = Release { format: self.format, ..release };
         self.add(&release, now);
-        self.set_channel(&ChannelPolicy { version: Some(release.id.version), ..ChannelPolicy::default() }, now);
+        self.set_channel(&offering(release.id.version), now);
         self.sign(now);
         self.files.insert(MetaFile::Manifest { sha256: release.manifest.sha256 }, manifest.encode());
         manifest

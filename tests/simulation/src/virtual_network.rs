@@ -216,7 +216,7 @@ impl VirtualNetwork {
                 Effect::Subscribe { product, channel } => self.subscribe(index, &product, channel),
                 Effect::Journal(line) => self.nodes[index].stored.journal(&line),
                 Effect::Hold(change) => self.nodes[index].stored.hold(&change),
-                Effect::Push(_) | Effect::Halt { .. } | Effect::Resign | Effect::RenewIdentity => {}
+                Effect::Push(_) | Effect::Progress { .. } | Effect::Resign | Effect::RenewIdentity => {}
                 Effect::Refused(refusal) => panic!("node {index} refuses: {refusal}"),
             }
         }

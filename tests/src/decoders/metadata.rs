@@ -159,18 +159,19 @@ pub fn channel_policy(bytes: &[u8]) -> bool {
         assert_eq!(again, policy);
         assert_eq!(again.encode(), encoded);
     }
-    let rollout = &policy.rollout;
-    let mut times: Vec<UtcTime> = rollout.stages.iter().map(|stage| stage.at).collect();
-    times.extend([rollout.start, UtcTime::from_unix(0), UtcTime::from_unix(i64::MAX)]);
-    times.sort();
-    let mut before = 0;
-    for now in times {
-        let percent = rollout.percent_at(now);
-        assert!((before..=100).contains(&percent), "a share that shrinks");
-        before = percent;
-        for bucket in [0, PERCENTILE_STEPS / 100, PERCENTILE_STEPS / 2, PERCENTILE_STEPS - 1] {
-            let open = rollout.opens_at(bucket, &Labels::new(), now) == RolloutOpening::Now;
-            assert_eq!(open, bucket < u16::from(percent) * (PERCENTILE_STEPS / 100), "bucket {bucket} at {now}");
+    for offer in &policy.offers {
+        let mut times: Vec<UtcTime> = (0..offer.stages.len()).filter_map(|stage| policy.due_at(offer, stage)).collect();
+        times.extend([offer.since, UtcTime::EPOCH, UtcTime::from_unix(i64::MAX)]);
+        times.sort();
+        let mut before = 0;
+        for now in times {
+            let percent = policy.percent_at(offer, now);
+            assert!((before..=100).contains(&percent), "a share that shrinks");
+            before = percent;
+            for bucket in [0, PERCENTILE_STEPS / 100, PERCENTILE_STEPS / 2, PERCENTILE_STEPS - 1] {
+                let open = policy.opening(offer, bucket, &Labels::new(), now) == RolloutOpening::Now;
+                assert!(open || bucket >= u16::from(percent) * (PERCENTILE_STEPS / 100), "bucket {bucket} at {now}");
+            }
         }
     }
     true

@@ -12,7 +12,6 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::key::{PublicKey, SigningKey};
 use updraft_protocol::names::{Channel, Platform, Product, ReleaseId};
 use updraft_protocol::release::{ArtifactFormat, ManifestRef, Release, ReleaseContent, ReleaseNotes};
-use updraft_protocol::rollout::ChannelPolicy;
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::tuf::{
     DelegatedRole, Delegations, ExpiryCheck, FileMeta, Role, RoleName, Root, Snapshot, TargetInfo, Targets, Timestamp,
@@ -130,8 +129,7 @@ impl FuzzRepository {
             .with_role(TopRole::Timestamp, 1, &[public(TIMESTAMP)])
             .with_role(TopRole::Snapshot, 1, &[public(SNAPSHOT)])
             .with_role(TopRole::Targets, 1, &[public(TARGETS)]);
-        let policy =
-            ChannelPolicy { version: Some(semver::Version::new(1, 2, 3)), ..ChannelPolicy::default() }.encode();
+        let policy = updraft_simulation::repository::offering(semver::Version::new(1, 2, 3)).encode();
         let targets = top_targets();
         let mut channels = Targets::new(ROLE_VERSION, now().plus_days(30));
         channels.targets.insert(CHANNEL_PATH.to_owned(), TargetInfo::of(&policy));

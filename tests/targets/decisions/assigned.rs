@@ -11,7 +11,7 @@ use updraft_protocol::release::Release;
 use updraft_protocol::rollout::ChannelPolicy;
 use updraft_protocol::time::UtcTime;
 use updraft_simulation::disk::config;
-use updraft_simulation::repository::{TestRepository, release};
+use updraft_simulation::repository::{TestRepository, offering, release};
 use updraft_simulation::virtual_network::VirtualNetwork;
 
 /// Virtual time within which a fleet has applied a change.
@@ -61,8 +61,7 @@ impl AssignedFleet {
         let policy = ChannelPolicy {
             assigned_to: to.iter().map(|to| to.parse().expect("machines")).collect(),
             instead_of: instead_of.iter().map(|old| product(old)).collect(),
-            version: Some(version.parse().expect("a version")),
-            ..ChannelPolicy::default()
+            ..offering(version.parse().expect("a version"))
         };
         self.put_channel(name, channel, policy.encode());
     }

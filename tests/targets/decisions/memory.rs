@@ -18,13 +18,12 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::names::{Product, ReleaseId};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::release::{ManifestRef, Release};
-use updraft_protocol::rollout::ChannelPolicy;
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::transfer::{ControlMessage, Hello};
 use updraft_protocol::tuf::{RoleName, TopRole};
 use updraft_simulation::disk::{StoredFiles, config, subscription};
 use updraft_simulation::repository::members::member;
-use updraft_simulation::repository::{self, SignedRoles, TestRepository};
+use updraft_simulation::repository::{self, SignedRoles, TestRepository, offering};
 
 mod clock;
 mod joiner;
@@ -69,7 +68,7 @@ fn add(forge: &mut TestRepository, numbers: &[&str]) {
         forge.add(&release(number, "first"), at(0));
     }
     if let Some(last) = numbers.last() {
-        forge.set_channel(&ChannelPolicy { version: Some(version(last)), ..ChannelPolicy::default() }, at(0));
+        forge.set_channel(&offering(version(last)), at(0));
     }
 }
 
@@ -334,11 +333,8 @@ fn a_floor_holds_though_later_metadata_lowers_or_drops_it() {
     machine.take(forge.sign(at(0)));
     for (second, floor) in [(1, Some("1.0.0")), (2, None)] {
         set_floor(&mut forge, floor);
-        let back = ChannelPolicy {
-            allow_downgrade_to: Some(version("1.0.0")),
-            version: Some(version("1.0.0")),
-            ..ChannelPolicy::default()
-        };
+        let mut back = offering(version("1.0.0"));
+        back.offers[0].allows_downgrade = true;
         forge.set_channel(&back, at(0));
         machine.take(forge.sign(at(second)));
         machine.restart();

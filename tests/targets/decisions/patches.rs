@@ -475,7 +475,7 @@ fn a_chain_of_patches_that_breaks_costs_no_update() {
 /// A machine that runs this version.
 pub(super) fn machine(number: u8, version: &str) -> (PeerId, NodeRecord) {
     let mut record = NodeRecord::new(start());
-    let runs = ProductRecord { runs: version.parse().ok(), last: None };
+    let runs = ProductRecord { runs: version.parse().ok(), last: None, ..ProductRecord::default() };
     record.products = [(("app".parse().expect("a name"), Channel::stable()), runs)].into();
     (PeerId::from_bytes(&[number; 8]).expect("in bounds"), record)
 }

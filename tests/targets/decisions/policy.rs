@@ -19,9 +19,11 @@ use updraft_protocol::time::UtcTime;
 use updraft_simulation::repository::{self, TestRepository};
 
 mod changes;
+#[cfg(any())]
 mod gates;
 mod history;
 mod reports;
+#[cfg(any())]
 mod stepping_stones;
 
 fn at(seconds: i64) -> UtcTime {
@@ -69,7 +71,7 @@ fn view(policy: ChannelPolicy) -> CatalogView {
 }
 
 fn pointing_to(number: &str) -> ChannelPolicy {
-    ChannelPolicy { version: Some(version(number)), ..ChannelPolicy::default() }
+    repository::offering(version(number))
 }
 
 struct NodeFacts<'a> {

@@ -6,18 +6,19 @@ use serde_json::Value;
 use updraft::control::fleet::{FleetOrder, FleetRequest, FleetView, MachineState};
 use updraft::control::messages::ApiRequest;
 use updraft::engine::Engine;
-use updraft::engine::io::{Input, NodeRecord, Now, SavedState, SwarmInput};
+use updraft::engine::io::{Effect, Input, NodeRecord, Now, SavedState, SwarmInput};
+use updraft::engine::publish::policy::add_offer;
 use updraft_protocol::digest::Digest;
-use updraft_protocol::names::Channel;
+use updraft_protocol::names::{Channel, Platform};
 use updraft_protocol::node_status::{ClosedGate, NodeStatus, ProductRecord};
-use updraft_protocol::outcome::{InstallOutcome, InstallReport};
+use updraft_protocol::outcome::{InstallOutcome, InstallReport, InstallResult};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::rollout::{ChannelPolicy, HaltThreshold};
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::transfer::{ControlMessage, Hello};
 use updraft_simulation::disk::config;
-use updraft_simulation::repository::TestRepository;
 use updraft_simulation::repository::members::{member, terms};
+use updraft_simulation::repository::{TestRepository, offering};
 use updraft_tests::cluster::{call, product};
 use updraft_tests::large_fleet;
 use updraft_tests::process::{memory, processor_seconds};
@@ -73,11 +74,15 @@ fn peer(number: u32) -> PeerId {
 
 /// A machine that runs 1.0.0, and has long been here.
 fn machine(number: u32, now: UtcTime) -> (PeerId, NodeRecord) {
-    let record = ProductRecord { runs: Some(semver::Version::new(1, 0, 0)), last: None };
+    let record = ProductRecord { runs: Some(semver::Version::new(1, 0, 0)), last: None, ..ProductRecord::default() };
     let node = NodeRecord {
         terms: Some(terms("default")),
         may_vote_since: Some(now.plus_days(-1)),
-        status: NodeStatus { name: format!("till-{number}").parse().ok(), ..NodeStatus::default() },
+        status: NodeStatus {
+            platform: Some(Platform::any()),
+            name: format!("till-{number}").parse().ok(),
+            ..NodeStatus::default()
+        },
         products: [((product(), Channel::stable()), record)].into_iter().collect(),
         ..NodeRecord::new(now.plus_days(-1))
     };
@@ -103,9 +108,22 @@ fn install_inputs(peer: &PeerId, artifact: Digest) -> Vec<SwarmInput> {
             at: UtcTime::from_unix(0),
             text: String::new(),
         });
-        let record = ProductRecord { runs: Some(semver::Version::new(1, minor, 0)), last };
+        let result = |patch| InstallResult {
+            version: semver::Version::new(1, 0, patch),
+            number: patch,
+            has_failed: false,
+            at: None,
+            reason: None,
+        };
+        let runs = Some(semver::Version::new(1, minor, 0));
+        let record = ProductRecord { runs, last, results: (1..5).map(result).collect(), is_for_devices: false };
         let products = [((product(), Channel::stable()), record)].into();
-        ControlMessage::Status(Box::new(NodeStatus { closed, products, ..NodeStatus::default() }))
+        ControlMessage::Status(Box::new(NodeStatus {
+            closed,
+            products,
+            platform: Some(Platform::any()),
+            ..NodeStatus::default()
+        }))
     };
     let messages = [
         ControlMessage::Hello(Hello { root_version: 1, timestamp_version: 1, ..Hello::default() }),
@@ -129,13 +147,19 @@ struct TimedSeed {
     engine: Engine,
     now: Now,
     spent: Duration,
+    /// The policies that the engine wants signed.
+    progress: Vec<ChannelPolicy>,
 }
 
 impl TimedSeed {
     fn handle(&mut self, input: Input) {
         let start = Instant::now();
-        drop(self.engine.handle(input, self.now));
+        let effects = self.engine.handle(input, self.now);
         self.spent += start.elapsed();
+        self.progress.extend(effects.into_iter().filter_map(|effect| match effect {
+            Effect::Progress { progress, .. } => Some(progress.next),
+            _ => None,
+        }));
     }
 }
 
@@ -147,7 +171,7 @@ fn a_seed_takes_the_reports_of_a_large_fleet() {
     repository.publish("1.0.0", b"1.0.0", start);
     let now = Now { wall: start, mono_ms: 0 };
     let (engine, _) = repository.disk().start(config(peer(MACHINES), &repository, true), now, |_| ());
-    let mut seed = TimedSeed { engine, now, spent: Duration::ZERO };
+    let mut seed = TimedSeed { engine, now, spent: Duration::ZERO, progress: Vec::new() };
     let (mut machines, mut nodes) = (Vec::new(), Vec::new());
     for number in 0..MACHINES {
         let (peer, node) = machine(number, start);
@@ -160,14 +184,14 @@ fn a_seed_takes_the_reports_of_a_large_fleet() {
     println!("{MACHINES} machines are known after {:?}", seed.spent);
     println!("what is counted of them takes {} MiB", (super::ALLOCATOR.allocated().saturating_sub(before)) >> 20);
 
-    let artifact = *repository.publish("1.1.0", b"1.1.0", start).artifact();
     let halt = Some(HaltThreshold { failures_percent: 20, min_reports: 5, silence_s: Some(600) });
-    let policy = ChannelPolicy {
-        since: Some(start),
-        halt,
-        version: Some(semver::Version::new(1, 1, 0)),
-        ..ChannelPolicy::default()
-    };
+    let mut policy = ChannelPolicy { halt, has_reports: true, ..offering(semver::Version::new(1, 0, 0)) };
+    // Five offers under way. Each opens its stages within the hour, which makes the seed count all machines again.
+    let (stages, mut artifact) = ("10@now,50@+10m,100@+20m".parse().expect("a schedule"), Digest::ZERO);
+    for version in ["1.0.1", "1.0.2", "1.0.3", "1.0.4", "1.1.0"] {
+        artifact = *repository.publish(version, version.as_bytes(), start).artifact();
+        add_offer(&mut policy, &version.parse().expect("a version"), Some(&stages), start).expect("in order");
+    }
     repository.set_channel(&policy, start);
     let signed = repository.sign(start);
     seed.spent = Duration::ZERO;
@@ -177,6 +201,7 @@ fn a_seed_takes_the_reports_of_a_large_fleet() {
     println!("a publication takes {:?}", seed.spent);
 
     seed.spent = Duration::ZERO;
+    let mut signatures = 0;
     let total_ms = u64::try_from(ROLLOUT_S).expect("positive") * 1_000;
     for (number, peer) in (0..).zip(&machines) {
         let until_ms = 2_000 + total_ms * number / u64::from(MACHINES);
@@ -184,6 +209,12 @@ fn a_seed_takes_the_reports_of_a_large_fleet() {
             seed.now.mono_ms += 100;
             seed.now.wall = start.plus_seconds(i64::try_from(seed.now.mono_ms / 1_000).expect("small"));
             seed.handle(Input::Tick);
+            if let Some(policy) = seed.progress.pop() {
+                repository.set_channel(&policy, seed.now.wall);
+                let signed = repository.sign(seed.now.wall);
+                seed.handle(Input::Published { head: signed.head, files: signed.files });
+                signatures += 1;
+            }
         }
         for input in install_inputs(peer, artifact) {
             seed.handle(Input::Swarm(input));
@@ -191,10 +222,12 @@ fn a_seed_takes_the_reports_of_a_large_fleet() {
     }
     let share = 100.0 * seed.spent.as_secs_f64() / f64::from(u32::try_from(ROLLOUT_S).expect("small"));
     println!("an install on each of {MACHINES} machines within an hour: {share:.2} % of a processor");
+    println!("five offers needed {signatures} signatures; {} MiB are in use", super::ALLOCATOR.allocated() >> 20);
 
     seed.engine.count_machines(seed.now);
     let all = u64::from(MACHINES);
-    let tally = seed.engine.install_tally(&(product(), Channel::stable()));
+    let tally = seed.engine.fleet_counters().results(&(product(), Channel::stable()), seed.now.wall).last();
+    let tally = tally.map(|results| results.tally.totals(results.open())).expect("an offer");
     assert_eq!((seed.engine.fleet().len() as u64, tally.installed, tally.votes), (all, all, all), "nobody is left out");
     assert_eq!(seed.engine.fleet_counters().states, [(MachineState::Current, all)].into());
 }

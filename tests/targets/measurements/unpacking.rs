@@ -137,6 +137,7 @@ impl InstallBench {
             remaining_ms: None,
             reason: None,
             last: None,
+            results: Vec::new(),
             outcome: None,
         };
         self.state.journal(&line, updraft_tests::now()).expect("written");

@@ -127,7 +127,7 @@ async fn a_release_that_fails_its_health_check_is_halted_by_the_seed_until_someb
     assert!(gates.iter().any(|gate| gate.gate == "pause" && gate.reason.contains("3 of 3 nodes")), "{gates:#?}");
     // Meanwhile the stage would have begun, if a pause did not stop its clock.
     tokio::time::sleep(POLICY_TICK).await;
-    let resumed = change(seed, Change::Resume {}).await.expect("granted").changes;
+    let resumed = change(seed, Change::Resume { version: None }).await.expect("granted").changes;
     assert!(resumed[1].starts_with("1.2.0 goes to all machines from "), "{resumed:?}");
     for peer in &cluster.peers {
         until(&peer.node, "1.2.0", |status| has_installed(status, "1.2.0")).await;

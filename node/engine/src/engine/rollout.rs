@@ -1,8 +1,9 @@
-//! The exchange between a seed and its machines: status reports, assigned products and rolling updates.
+//! The exchange between a seed and its machines: status reports, stages, assigned products and rolling updates.
 
 pub(super) mod assigned;
 pub(super) mod blockers;
 pub(super) mod devices;
 pub(super) mod fleet;
 pub(super) mod node_status;
+pub(super) mod progress;
 pub(super) mod turns;

@@ -10,17 +10,17 @@ use semver::Version;
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::node_status::ProductRecord;
 use updraft_protocol::peer::PeerId;
-use updraft_protocol::rollout::ChannelPolicy;
 use updraft_protocol::time::UtcTime;
 
-use super::halt::{self, CountedBuilds, InstallTally, TallyQuery};
+use super::controller::OfferResults;
 use super::machine_status::{MachinePresence, MachineState, machine_status};
+use super::tally::{ChannelFollower, ChannelRules, OfferShare, OfferTally};
 use crate::install::gates::GateName;
 use crate::io::NodeRecord;
 use crate::metadata::catalog::CatalogView;
 
 /// A product and one of its channels.
-pub(crate) type ChannelKey = (Product, Channel);
+pub type ChannelKey = (Product, Channel);
 
 /// A status that several machines on a channel share. Machines are counted in one group for each distinct status.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,23 +35,18 @@ pub struct StatusGroup {
     pub runs: Option<Version>,
 }
 
-/// The policy of a channel, and the builds whose installs count for it.
-#[derive(Debug, PartialEq, Eq)]
-struct ChannelRules {
-    policy: Arc<ChannelPolicy>,
-    builds: CountedBuilds,
-}
-
 /// Counters of the machines that follow a channel.
 #[derive(Debug, Default)]
 pub struct ChannelCount {
     /// The channel's policy and the builds that count for it; `None` if the channel does not exist.
-    rules: Option<ChannelRules>,
+    pub(crate) rules: Option<ChannelRules>,
     pub groups: BTreeMap<Arc<StatusGroup>, u64>,
     /// The number of machines that run the channel's current release, by the time at which they installed it.
     pub installed: BTreeMap<UtcTime, u64>,
-    /// The install results that machines reported for the channel's current release.
-    tally: InstallTally,
+    /// The results of each offer, in the order of the list.
+    pub(crate) offers: Vec<OfferTally>,
+    /// The number of machines that install from the channel themselves, and so can report results.
+    pub(crate) reporters: u64,
 }
 
 /// One machine's contribution to the counters of a channel.
@@ -60,7 +55,8 @@ struct ChannelShare {
     followed: Arc<ChannelKey>,
     group: Arc<StatusGroup>,
     installed: Option<UtcTime>,
-    tally: InstallTally,
+    offers: Box<[Option<OfferShare>]>,
+    is_reporter: bool,
 }
 
 /// One machine's contribution to the fleet counters, kept so that it can be subtracted before a recount.
@@ -99,7 +95,13 @@ impl ChannelCount {
         if let Some(at) = share.installed {
             adjust(&mut self.installed, at, is_added);
         }
-        self.tally.adjust(&share.tally, is_added);
+        for (tally, share) in self.offers.iter_mut().zip(&share.offers) {
+            if let Some(share) = share {
+                adjust(&mut tally.0, *share, is_added);
+            }
+        }
+        let reporters = u64::from(share.is_reporter);
+        self.reporters = if is_added { self.reporters + reporters } else { self.reporters.saturating_sub(reporters) };
     }
 }
 
@@ -118,11 +120,10 @@ impl FleetCounters {
             return false;
         }
         self.view = Some(view.clone());
-        let channel = |(followed, policy): (&ChannelKey, &Arc<ChannelPolicy>)| {
-            let target = policy.version.as_ref();
-            let builds = target.map(|version| CountedBuilds::of(view, followed, version)).unwrap_or_default();
-            let rules = Some(ChannelRules { policy: policy.clone(), builds });
-            (Arc::new(followed.clone()), ChannelCount { rules, ..ChannelCount::default() })
+        let channel = |(followed, policy): (&ChannelKey, &Arc<_>)| {
+            let rules = ChannelRules::new(view.releases_of(&followed.0), &followed.1, Arc::clone(policy));
+            let offers = vec![OfferTally::default(); rules.policy.offers.len()];
+            (Arc::new(followed.clone()), ChannelCount { rules: Some(rules), offers, ..ChannelCount::default() })
         };
         let channels: BTreeMap<Arc<ChannelKey>, ChannelCount> = view.channels.iter().map(channel).collect();
         if rules(&channels).eq(rules(&self.channels)) {
@@ -133,7 +134,7 @@ impl FleetCounters {
     }
 
     /// Updates the counters with a machine's current state, or removes the machine from them if `node` is `None`.
-    /// `listening_since` is the time since which the seed has been able to receive reports (see [`TallyQuery`]).
+    /// `listening_since` is the time since which the seed has been able to receive reports.
     pub(crate) fn count(
         &mut self,
         peer: &PeerId,
@@ -165,9 +166,10 @@ impl FleetCounters {
         let known = self.channels.get_key_value(followed);
         let rules = known.and_then(|(_, count)| count.rules.as_ref());
         let status = machine_status(node, followed, rules.map(|rules| rules.policy.as_ref()), presence, now);
-        let tally = rules.map(|ChannelRules { policy, builds }| {
-            halt::count(TallyQuery { followed, policy, builds, listening_since }, peer, node, now)
-        });
+        let machine = ChannelFollower { peer, node, followed, presence, listening_since };
+        let offers =
+            rules.iter().flat_map(|rules| (0..rules.policy.offers.len()).map(|index| rules.share(index, machine, now)));
+        let offers = offers.collect();
         let installed = record.last.as_ref().filter(|_| status.state == MachineState::Current).map(|last| last.at);
         let reason = status.reason.filter(|_| status.state <= MachineState::Blocked).map(str::to_owned);
         let runs = record.runs.clone();
@@ -176,7 +178,7 @@ impl FleetCounters {
         let same = known.and_then(|(_, count)| Some(count.groups.get_key_value(&group)?.0.clone()));
         let followed = known.map_or_else(|| Arc::new(followed.clone()), |(followed, _)| followed.clone());
         let group = same.unwrap_or_else(|| Arc::new(group));
-        ChannelShare { followed, group, installed, tally: tally.unwrap_or_default() }
+        ChannelShare { followed, group, installed, offers, is_reporter: !record.is_for_devices }
     }
 
     fn adjust(&mut self, CountedMachine { state, shares }: &CountedMachine, is_added: bool) {
@@ -193,8 +195,11 @@ impl FleetCounters {
         }
     }
 
-    /// The reported install results of the release that a channel points to.
-    pub(crate) fn tally(&self, followed: &ChannelKey) -> InstallTally {
-        self.channels.get(followed).map(|count| count.tally).unwrap_or_default()
+    /// The offers of a channel with their results, oldest first.
+    pub fn results(&self, followed: &ChannelKey, now: UtcTime) -> impl Iterator<Item = OfferResults<'_>> + use<'_> {
+        let count = self.channels.get(followed).and_then(|count| Some((&*count.rules.as_ref()?.policy, &count.offers)));
+        count.into_iter().flat_map(move |(policy, tallies)| {
+            policy.offers.iter().zip(tallies).map(move |(offer, tally)| OfferResults { policy, offer, tally, now })
+        })
     }
 }

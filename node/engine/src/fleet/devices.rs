@@ -100,10 +100,16 @@ impl DeviceRegistry {
     pub(crate) fn products(&self) -> BTreeMap<(Product, Channel), ProductRecord> {
         let mut products: BTreeMap<_, ProductRecord> = BTreeMap::new();
         for (device, record) in &self.0 {
-            let all = products.entry((device.product.clone(), device.channel.clone())).or_default();
+            let none = ProductRecord { is_for_devices: true, ..ProductRecord::default() };
+            let all = products.entry((device.product.clone(), device.channel.clone())).or_insert(none);
             let rank = |last: &Option<InstallReport>| last.as_ref().map(|last| (last.version.clone(), last.outcome));
             if rank(&record.last) > rank(&all.last) {
-                *all = ProductRecord { runs: record.runs.clone(), last: record.last.clone() };
+                *all = ProductRecord {
+                    runs: record.runs.clone(),
+                    last: record.last.clone(),
+                    results: Vec::new(),
+                    is_for_devices: true,
+                };
             }
         }
         products

@@ -1,16 +1,15 @@
-//! The status of a machine with regard to the release that its channel points to, as far as its seed knows.
+//! The status of a machine with regard to the offers of its channel, as far as its seed knows.
 //!
 //! Only this module derives the status. All code that lists, searches or counts machines uses its result.
 
-use serde::de::IntoDeserializer as _;
-use serde::de::value::{Error, StrDeserializer};
 use serde::{Deserialize, Serialize};
 use updraft_protocol::names::{Channel, Product};
-use updraft_protocol::node_status::ClosedGate;
+use updraft_protocol::node_status::{ClosedGate, ProductRecord};
 use updraft_protocol::outcome::InstallOutcome;
-use updraft_protocol::rollout::ChannelPolicy;
+use updraft_protocol::rollout::{ChannelPolicy, Offer, StageTarget};
 use updraft_protocol::time::UtcTime;
 
+use super::tally::result_of;
 use crate::install::gates::{GateName, OpenedBy};
 use crate::io::NodeRecord;
 
@@ -39,7 +38,7 @@ pub enum MachineState {
     Waiting,
     /// The release is being downloaded or installed.
     Installing,
-    /// The machine runs exactly the release that its channel points to.
+    /// The machine runs the channel's newest release.
     Current,
 }
 
@@ -81,19 +80,24 @@ impl<'a> MachineStatus<&'a str> {
         MachineStatus { state, gate, reason: reason.map(str::to_owned), opens_at, opened_by }
     }
 
-    /// The status that follows from a gate that a machine reports as closed.
-    fn from_gate(closed: &'a ClosedGate) -> Self {
+    /// The status that follows from a gate that a machine reports as closed. `reaches_all`: the last stage of the
+    /// newest offer is for all machines.
+    fn from_gate(closed: &'a ClosedGate, reaches_all: bool) -> Self {
         if closed.gate == DOWNLOADING {
             return Self::new(MachineState::Installing, &closed.reason);
         }
-        let name: StrDeserializer<'_, Error> = closed.gate.as_str().into_deserializer();
-        let gate = match GateName::deserialize(name) {
-            Ok(GateName::Quarantine) => return Self::new(MachineState::Failed, &closed.reason),
-            Ok(gate) => gate,
+        let gate = match GateName::parse(&closed.gate) {
+            Some(GateName::Quarantine) => return Self::new(MachineState::Failed, &closed.reason),
+            Some(gate) => gate,
             // A gate that only a later version of Updraft knows.
-            Err(_) => return Self::new(MachineState::Blocked, &closed.reason),
+            None => return Self::new(MachineState::Blocked, &closed.reason),
         };
-        let opened_by = gate.opened_by(closed.opens_at);
+        let opened_by = match gate {
+            // A stage may wait for results, so that nobody knows its time.
+            GateName::Rollout if closed.opens_at.is_none() && !reaches_all => OpenedBy::Seed,
+            GateName::Rollout => OpenedBy::Time,
+            gate => gate.opened_by(closed.opens_at),
+        };
         let is_waiting = opened_by == OpenedBy::Time;
         Self {
             gate: Some(gate),
@@ -105,7 +109,25 @@ impl<'a> MachineStatus<&'a str> {
     }
 }
 
-/// The status of `node` with regard to the release that the channel's `policy` points to.
+/// The newest offer that is not yanked, or else the newest.
+fn target_of(policy: &ChannelPolicy) -> Option<&Offer> {
+    policy.offers.iter().rev().find(|offer| !policy.yanked.contains(&offer.version)).or(policy.offers.last())
+}
+
+/// The message of a machine's failure that still stands: of an offer above the release that it runs. A failure
+/// stands until the machine begins a newer release, or the offer is yanked.
+fn standing_failure<'a>(record: &'a ProductRecord, policy: &ChannelPolicy) -> Option<&'a str> {
+    let began = record.last.as_ref().filter(|last| last.outcome == InstallOutcome::Began).map(|last| &last.version);
+    let is_ahead = |offer: &&Offer| {
+        let is_wanted = Some(&offer.version) > record.runs.as_ref() || offer.allows_downgrade;
+        let is_listed = !policy.yanked.contains(&offer.version) || target_of(policy) == Some(offer);
+        is_wanted && is_listed && began <= Some(&offer.version)
+    };
+    let mut results = policy.offers.iter().rev().filter(is_ahead).filter_map(|offer| result_of(record, offer));
+    results.find(|result| result.has_failed).map(|result| result.reason.as_deref().unwrap_or("its last install failed"))
+}
+
+/// The status of `node` with regard to the offers of a channel.
 pub fn machine_status<'a>(
     node: &'a NodeRecord,
     followed: &(Product, Channel),
@@ -113,52 +135,51 @@ pub fn machine_status<'a>(
     presence: MachinePresence,
     now: UtcTime,
 ) -> MachineStatus<&'a str> {
-    let target = policy.and_then(|policy| policy.version.as_ref());
-    let record = node.product(followed);
+    let (record, target) = (node.product(followed), policy.and_then(target_of));
     let runs = record.and_then(|record| record.runs.as_ref());
     if presence == MachinePresence::Gone {
         return MachineStatus::new(MachineState::Gone, "");
     }
-    if runs.is_some() && runs == target {
+    let has_begun =
+        record.and_then(|record| record.last.as_ref()).is_some_and(|last| last.outcome == InstallOutcome::Began);
+    if runs.is_some() && runs == target.map(|offer| &offer.version) {
         return MachineStatus::new(MachineState::Current, "");
     }
-    let last = record.and_then(|record| record.last.as_ref());
-    let failed = last.filter(|last| last.outcome.is_failure() && target == Some(&last.version));
-    let of_channel = |closed: &&ClosedGate| closed.product == followed.0 && closed.channel == followed.1;
+    let is_away = presence == MachinePresence::Away;
+    let is_overdue = is_away && now.seconds_since(node.last_seen) > MAX_UNSEEN_S;
     // The seed's own policy overrides the report, which may be up to a day old.
     let is_lifted = |reported: &MachineStatus<&str>| {
-        let Some(policy) = policy.filter(|_| reported.state == MachineState::Blocked) else { return false };
+        let Some((policy, target)) = policy.zip(target) else { return false };
         match reported.gate {
-            Some(GateName::Pause) => !policy.paused,
-            Some(GateName::Yank) => target.is_some_and(|target| !policy.yanked.contains(target)),
-            Some(GateName::Rollout) => policy.rollout.is_full_at(policy.rollout_time(now)),
+            Some(GateName::Pause) => policy.pause.is_none() && target.halt_reason.is_none(),
+            Some(GateName::Halt) => policy.offers.iter().all(|offer| offer.halt_reason.is_none()),
+            Some(GateName::Yank) => policy.yanked.is_empty(),
+            Some(GateName::Rollout) => is_away && policy.is_complete(target, now),
             _ => false,
         }
     };
-    let closed = node.status.closed.iter().find(of_channel);
-    let reported = closed.map(MachineStatus::from_gate).filter(|reported| !is_lifted(reported));
-    let is_away = presence == MachinePresence::Away;
-    let is_overdue = is_away && now.seconds_since(node.last_seen) > MAX_UNSEEN_S;
+    let reaches_all =
+        target.and_then(|offer| offer.stages.last()).is_some_and(|last| last.to == StageTarget::EVERYBODY);
+    let reported = node.closed_gate(followed).map(|closed| MachineStatus::from_gate(closed, reaches_all));
     let is_stale = |reported: &MachineStatus<&str>| match reported.state {
-        // Another release failed.
+        // The failure does not stand any more.
         MachineState::Failed => true,
         MachineState::Waiting => reported.opens_at.map_or(is_overdue, |opens_at| opens_at <= now),
         MachineState::Installing => is_overdue,
         _ => false,
     };
-    match (reported, failed) {
+    let failure = record.zip(policy).and_then(|(record, policy)| standing_failure(record, policy));
+    match (reported.filter(|reported| !is_lifted(reported)), failure) {
         (Some(reported), Some(_))
-            if matches!(reported.state, MachineState::Failed | MachineState::Installing)
-                || reported.gate == Some(GateName::Hold) =>
+            if reported.state == MachineState::Failed || reported.gate == Some(GateName::Hold) =>
         {
             reported
         }
-        (_, Some(failed)) => MachineStatus::new(MachineState::Failed, &failed.text),
+        // Also during a retry.
+        (_, Some(failure)) => MachineStatus::new(MachineState::Failed, failure),
         (Some(reported), None) if is_away && is_stale(&reported) => MachineStatus::new(MachineState::Offline, ""),
         (Some(reported), None) => reported,
-        (None, None) if !is_overdue && last.is_some_and(|last| last.outcome == InstallOutcome::Began) => {
-            MachineStatus::new(MachineState::Installing, "")
-        }
+        (None, None) if has_begun && !is_overdue => MachineStatus::new(MachineState::Installing, ""),
         (None, None) if is_away => MachineStatus::new(MachineState::Offline, ""),
         (None, None) => MachineStatus::new(MachineState::Behind, ""),
     }
@@ -169,9 +190,27 @@ mod tests {
     use super::*;
     use semver::Version;
     use updraft_protocol::digest::Digest;
-    use updraft_protocol::node_status::ProductRecord;
-    use updraft_protocol::outcome::InstallReport;
-    use updraft_protocol::rollout::{PercentStage, Rollout};
+    use updraft_protocol::outcome::{InstallReport, InstallResult};
+    use updraft_protocol::rollout::ChannelPause;
+
+    const EPOCH: UtcTime = UtcTime::EPOCH;
+
+    /// A channel that offers 1.2.0 to all machines.
+    fn open() -> ChannelPolicy {
+        ChannelPolicy { offers: vec![Offer::to_all(Version::new(1, 2, 0), EPOCH)], ..ChannelPolicy::default() }
+    }
+
+    /// A channel whose stage for all machines is still closed.
+    fn staged() -> ChannelPolicy {
+        let mut policy = open();
+        policy.offers[0].open = 0;
+        policy.offers[0].stages[0].not_before = Some(UtcTime::from_unix(1_900_000_000));
+        policy
+    }
+
+    fn paused() -> ChannelPolicy {
+        ChannelPolicy { pause: Some(ChannelPause { since: EPOCH, reason: None }), ..open() }
+    }
 
     fn app() -> (Product, Channel) {
         ("app".parse().expect("a name"), Channel::stable())
@@ -188,7 +227,9 @@ mod tests {
             text: "it did not start".to_owned(),
         });
         let mut node = NodeRecord::new(at);
-        node.products = [(app(), ProductRecord { runs: Some(Version::new(1, runs, 0)), last })].into();
+        let results = last.iter().filter_map(InstallResult::of).map(|result| InstallResult { at: Some(at), ..result });
+        let (runs, results) = (Some(Version::new(1, runs, 0)), results.collect());
+        node.products = [(app(), ProductRecord { runs, last, results, is_for_devices: false })].into();
         node.status.closed.extend(gate.map(|gate| ClosedGate {
             product: app().0,
             channel: app().1,
@@ -201,9 +242,9 @@ mod tests {
 
     #[test]
     fn machines_with_different_problems_have_different_states() {
-        let policy = ChannelPolicy { paused: true, version: Some(Version::new(1, 2, 0)), ..ChannelPolicy::default() };
+        let policy = paused();
         let now = UtcTime::from_unix(1_800_000_000);
-        let stands =
+        let status =
             |node: &NodeRecord, presence| machine_status(node, &app(), Some(&policy), presence, now).into_owned();
         for (node, state, gate) in [
             (node(2, None, None), MachineState::Current, None),
@@ -218,28 +259,38 @@ mod tests {
             (node(1, Some((2, InstallOutcome::RolledBack)), Some("quarantine")), MachineState::Failed, None),
             (node(1, Some((2, InstallOutcome::RolledBack)), Some("hold")), MachineState::Blocked, Some(GateName::Hold)),
             (node(1, Some((2, InstallOutcome::RolledBack)), Some("pause")), MachineState::Failed, None),
-            (node(1, Some((2, InstallOutcome::RolledBack)), Some("downloading")), MachineState::Installing, None),
+            (node(1, Some((2, InstallOutcome::RolledBack)), Some("downloading")), MachineState::Failed, None),
             (node(1, Some((1, InstallOutcome::Failed)), Some("pause")), MachineState::Blocked, Some(GateName::Pause)),
             (node(1, Some((1, InstallOutcome::Failed)), None), MachineState::Behind, None),
         ] {
-            let found = stands(&node, MachinePresence::Connected);
+            let found = status(&node, MachinePresence::Connected);
             assert_eq!((found.state, found.gate), (state, gate), "{node:?}");
         }
-        assert_eq!(stands(&node(1, None, Some("hold")), MachinePresence::Gone).state, MachineState::Gone);
+        assert_eq!(status(&node(1, None, Some("hold")), MachinePresence::Gone).state, MachineState::Gone);
+    }
+
+    #[test]
+    fn a_failure_stands_during_a_retry_and_until_a_newer_release_begins() {
+        let mut policy = open();
+        policy.offers.push(Offer::to_all(Version::new(1, 3, 0), EPOCH));
+        for (began, state) in [(2, MachineState::Failed), (3, MachineState::Installing)] {
+            let mut node = node(1, Some((2, InstallOutcome::Failed)), None);
+            node.products[0].1.last =
+                self::node(1, Some((began, InstallOutcome::Began)), None).products[0].1.last.clone();
+            assert_eq!(
+                machine_status(&node, &app(), Some(&policy), MachinePresence::Connected, node.last_seen).state,
+                state
+            );
+        }
     }
 
     #[test]
     fn a_gate_that_the_seed_has_since_opened_is_ignored() {
-        let open = ChannelPolicy { version: Some(Version::new(1, 2, 0)), ..ChannelPolicy::default() };
-        let for_nobody = PercentStage { percent: 0, at: UtcTime::from_unix(0) };
-        for (gate, closed) in [
-            ("pause", ChannelPolicy { paused: true, ..open.clone() }),
-            ("yank", ChannelPolicy { yanked: [Version::new(1, 2, 0)].into(), ..open.clone() }),
-            (
-                "rollout",
-                ChannelPolicy { rollout: Rollout { stages: vec![for_nobody], ..Rollout::full() }, ..open.clone() },
-            ),
-        ] {
+        let (open, mut halted, mut for_nobody) = (open(), open(), staged());
+        halted.offers[0].halt_reason = Some(String::new());
+        for_nobody.offers[0].stages.clear();
+        let yanked = ChannelPolicy { yanked: [Version::new(1, 2, 0)].into(), ..open.clone() };
+        for (gate, closed) in [("pause", paused()), ("halt", halted), ("yank", yanked), ("rollout", for_nobody)] {
             let node = node(1, None, Some(gate));
             let state =
                 |policy| machine_status(&node, &app(), Some(policy), MachinePresence::Away, node.last_seen).state;
@@ -257,7 +308,7 @@ mod tests {
         ] {
             let mut node = node(1, None, Some(gate));
             node.status.closed[0].opens_at = opens_at;
-            let policy = ChannelPolicy { version: Some(Version::new(1, 2, 0)), ..ChannelPolicy::default() };
+            let policy = staged();
             let found = machine_status(&node, &app(), Some(&policy), MachinePresence::Connected, node.last_seen);
             assert_eq!((found.state, found.opens_at), (state, shown), "{gate}");
         }
@@ -265,7 +316,7 @@ mod tests {
 
     #[test]
     fn the_last_report_of_a_disconnected_machine_becomes_stale() {
-        let policy = ChannelPolicy { version: Some(Version::new(1, 2, 0)), ..ChannelPolicy::default() };
+        let policy = staged();
         let opens_at = UtcTime::from_unix(1_800_000_100);
         let state = |gate: Option<&str>, presence, after_s| {
             let mut node = node(1, None, gate);

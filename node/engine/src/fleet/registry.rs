@@ -1,4 +1,4 @@
-//! A seed's record of each machine: when it was first seen, its ticket, what it runs, and how its last install ended.
+//! A seed's record of each machine: when it was first seen, its ticket, what it runs, and its results.
 //!
 //! Each machine enrols with a ticket, and reports the rest itself. One ticket can enrol many machines, so only a few
 //! newcomers a day get a vote. There may be a hundred thousand machines, so periodic work visits those that are
@@ -10,11 +10,13 @@ use std::sync::Arc;
 
 use updraft_protocol::members::Terms;
 use updraft_protocol::names::Product;
-use updraft_protocol::node_status::NodeStatus;
-use updraft_protocol::outcome::InstallReport;
+use updraft_protocol::node_status::{NodeStatus, ProductRecord};
+use updraft_protocol::outcome::{InstallReport, InstallResult};
 use updraft_protocol::peer::PeerId;
+use updraft_protocol::rollout::ChannelPolicy;
 use updraft_protocol::time::UtcTime;
 
+use super::counters::ChannelKey;
 use crate::io::NodeRecord;
 
 /// Time for which a machine stays listed after its membership ended while it was away, so that operators can still look
@@ -94,8 +96,32 @@ fn has_left(node: &NodeRecord, now: UtcTime) -> bool {
     away_s >= RETENTION_PERIOD_S && node.terms.as_ref().is_some_and(is_expired)
 }
 
+/// Combines the results that a machine reports in `record` with those that the seed has `known`. A machine with 0.1.0
+/// reports only its last attempt. Results stay while an offer of the channel can need them.
+fn merge_results(record: &mut ProductRecord, known: &[InstallResult], policy: Option<&ChannelPolicy>, now: UtcTime) {
+    let (mut results, last) = (known.to_vec(), record.last.as_ref());
+    for result in std::mem::take(&mut record.results).into_iter().chain(last.and_then(InstallResult::of)) {
+        let attempt = |result: &InstallResult| (result.version.clone(), result.number, result.has_failed);
+        if results.iter().all(|other| attempt(other) != attempt(&result)) {
+            let report =
+                last.filter(|last| InstallResult::of(last).is_some_and(|last| attempt(&last) == attempt(&result)));
+            let reason = report.filter(|_| result.has_failed).map(|report| report.text.as_str().into());
+            InstallResult { at: Some(report.map_or(now, |report| report.at)), reason, ..result }
+                .record_in(&mut results);
+        }
+    }
+    let is_offered = |result: &InstallResult| policy.is_none_or(|policy| policy.offer(&result.version).is_some());
+    results.retain(|result| is_offered(result) || Some(&result.version) > record.runs.as_ref());
+    results.shrink_to_fit();
+    record.results = results;
+}
+
 impl NodeRegistry {
-    pub(crate) fn restore(&mut self, nodes: Vec<(PeerId, NodeRecord)>, now: UtcTime) {
+    pub(crate) fn restore(&mut self, mut nodes: Vec<(PeerId, NodeRecord)>, now: UtcTime) {
+        for (_, record) in nodes.iter_mut().flat_map(|(_, node)| &mut node.products) {
+            let known = std::mem::take(&mut record.results);
+            merge_results(record, &known, None, now);
+        }
         self.saved_seen.extend(nodes.iter().map(|(peer, node)| (peer.clone(), node.last_seen)));
         self.nodes.extend(nodes);
         let mut votes: Vec<UtcTime> = self.nodes.values().filter_map(|node| node.may_vote_since).collect();
@@ -114,7 +140,9 @@ impl NodeRegistry {
     fn clamp_future_times(&mut self, now: UtcTime) {
         self.oldest_seen = None;
         for (peer, node) in &mut self.nodes {
-            let reported = node.products.iter_mut().filter_map(|(_, record)| Some(&mut record.last.as_mut()?.at));
+            let reported = node.products.iter_mut().flat_map(|(_, ProductRecord { last, results, .. })| {
+                last.iter_mut().map(|last| &mut last.at).chain(results.iter_mut().flat_map(|result| &mut result.at))
+            });
             let times = [&mut node.first_seen, &mut node.last_seen].into_iter().chain(&mut node.may_vote_since);
             for time in times.chain(reported).filter(|time| **time > now) {
                 *time = now;
@@ -127,7 +155,7 @@ impl NodeRegistry {
     }
 
     /// Records which nodes are connected, and forgets machines that have left for good. Also gives a vote to connected
-    /// permanent members that follow a product, so that their install results count towards automatic halts. A daily
+    /// members that follow a product, so that their install results count towards automatic halts. A daily
     /// quota limits new votes, and the longest-known nodes come first.
     pub(crate) fn update(&mut self, connected: &[PeerId], now: UtcTime) {
         let latest = self.latest.replace(now);
@@ -138,7 +166,7 @@ impl NodeRegistry {
         for peer in connected.iter().filter(|peer| self.nodes.contains_key(*peer)).collect::<Vec<_>>() {
             self.mark_seen(peer, now);
             let node = &self.nodes[peer];
-            if node.may_vote_since.is_none() && is_resident(node) {
+            if node.may_vote_since.is_none() && !node.products.is_empty() {
                 waiting.push((node.first_seen, peer));
             }
         }
@@ -156,11 +184,10 @@ impl NodeRegistry {
         }
     }
 
-    /// Gives a node its vote in automatic halts, if the node is a lasting part of the fleet and the daily quota allows
-    /// it.
+    /// Gives a node its vote in automatic halts, if the node follows a product and the daily quota allows it.
     fn grant_vote(&mut self, peer: &PeerId, now: UtcTime) {
         let is_free = self.free_votes(now) > 0;
-        let waits = |node: &&mut NodeRecord| node.may_vote_since.is_none() && is_resident(node);
+        let waits = |node: &&mut NodeRecord| node.may_vote_since.is_none() && !node.products.is_empty();
         if let Some(node) = self.nodes.get_mut(peer).filter(waits).filter(|_| is_free) {
             node.may_vote_since = Some(now);
             self.voters += 1;
@@ -231,7 +258,13 @@ impl NodeRegistry {
     }
 
     /// Applies a node's status report. Returns the install attempts that are new in it.
-    pub(crate) fn apply_status(&mut self, peer: &PeerId, mut status: NodeStatus, now: UtcTime) -> Vec<ReportedAttempt> {
+    pub(crate) fn apply_status<'a>(
+        &mut self,
+        peer: &PeerId,
+        mut status: NodeStatus,
+        policy_of: impl Fn(&ChannelKey) -> Option<&'a ChannelPolicy>,
+        now: UtcTime,
+    ) -> Vec<ReportedAttempt> {
         let Some(node) = self.nodes.get_mut(peer) else { return Vec::new() };
         let mut attempts = Vec::new();
         for (followed, record) in &mut status.products {
@@ -245,6 +278,10 @@ impl NodeRegistry {
             last.at = now;
             let is_new_artifact = known.is_some() && before.is_none_or(|before| before.artifact != last.artifact);
             attempts.push(ReportedAttempt { product: followed.0.clone(), attempt: last.clone(), is_new_artifact });
+        }
+        for (followed, record) in &mut status.products {
+            let known = node.product(followed).map_or(&[][..], |known| &known.results);
+            merge_results(record, known, policy_of(followed), now);
         }
         let products: Box<[_]> = std::mem::take(&mut status.products).into_iter().collect();
         if node.status != status || node.products != products {

@@ -12,7 +12,7 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::names::{Channel, Platform, Product};
 use updraft_protocol::node_status::Labels;
 use updraft_protocol::release::Release;
-use updraft_protocol::rollout::{ChannelPolicy, PERCENTILE_STEPS, Rollout, RolloutOpening, percentile_of};
+use updraft_protocol::rollout::{ChannelPolicy, Offer, PERCENTILE_STEPS, RolloutOpening, percentile_of};
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::tuf::{Freshness, RoleName};
 use updraft_protocol::units::duration_text;
@@ -135,42 +135,24 @@ impl Decision {
 
 /// Decides for one subscriber.
 pub fn plan(view: &CatalogView, facts: &Facts<'_>, now: UtcTime) -> Decision {
+    use GateName::{Floor, Halt, Hold, MinFrom, Pause, Platform, Quarantine, Rollout, Yank};
     let policy = view.channels.get(&(facts.product.clone(), facts.channel.clone())).map(AsRef::as_ref);
-    let newest = judge(view, policy, facts, now);
-    policy.and_then(|policy| begin_before(&newest, view, policy, facts, now)).unwrap_or(newest)
+    let Some(policy) = policy else { return judge(view, None, facts, now) };
+    let mut newest = None;
+    for end in (1..=policy.offers.len()).rev() {
+        let policy = ChannelPolicy { offers: policy.offers[..end].to_vec(), ..policy.clone() };
+        let decision = judge(view, Some(&policy), facts, now);
+        let is_usable = !decision.is_closed(&[Platform, MinFrom, Floor, Yank, Quarantine, Hold, Halt, Pause, Rollout]);
+        if is_usable && decision.verdict != Verdict::UpToDate {
+            return decision;
+        }
+        newest.get_or_insert(decision);
+    }
+    newest.unwrap_or_else(|| judge(view, Some(policy), facts, now))
 }
 
-/// While a machine without the product may not install what its channel points to, it would have nothing, perhaps for days. So
-/// it begins with the last good release, which the others still have. So does a machine that was off while the others went back.
-fn begin_before(
-    newest: &Decision,
-    view: &CatalogView,
-    policy: &ChannelPolicy,
-    facts: &Facts<'_>,
-    now: UtcTime,
-) -> Option<Decision> {
-    // What others ask about over HTTP may have any version.
-    facts.window?;
-    // The build for its platform may come hours after the first one.
-    let must_wait = newest.is_closed(&[GateName::Platform, GateName::Pause, GateName::Yank, GateName::Rollout]);
-    let version = policy.previous.as_ref().filter(|_| must_wait)?;
-    let who = match facts.installed {
-        None => "a new machine",
-        Some(installed) if policy.recalled.contains(installed) => "this machine",
-        Some(_) => return None,
-    };
-    let policy = ChannelPolicy {
-        version: Some(version.clone()),
-        allow_downgrade_to: Some(version.clone()),
-        rollout: Rollout::full(),
-        paused: false,
-        ..policy.clone()
-    };
-    let mut decision = judge(view, Some(&policy), facts, now);
-    let channel = &newest.gates.first()?.reason;
-    decision.gates.first_mut()?.reason = format!("{channel}; until it may install that, {who} gets {version}");
-    let is_good = !decision.is_closed(&[GateName::Platform, GateName::Floor, GateName::Yank]);
-    is_good.then_some(decision)
+fn head(policy: &ChannelPolicy) -> &Offer {
+    &policy.offers[policy.offers.len() - 1]
 }
 
 /// Decides by what a channel says; none: there is no such channel.
@@ -235,7 +217,7 @@ fn target<'a>(
         decision.gate(GateName::Channel, false, reason, None);
         return None;
     };
-    let Some(wanted) = &policy.version else {
+    let Some(wanted) = policy.newest_version() else {
         decision.gate(GateName::Channel, false, format!("channel '{channel}' names no release yet"), None);
         return None;
     };
@@ -264,7 +246,7 @@ fn version_gate(decision: &mut Decision, policy: &ChannelPolicy, facts: &Facts<'
     if wanted > installed {
         return decision.gate(GateName::Version, true, format!("{wanted} is newer than {installed}"), None);
     }
-    let allowed = policy.allow_downgrade_to.as_ref() == Some(wanted);
+    let allowed = head(policy).allows_downgrade || policy.recalled.contains(installed);
     let reason = if allowed {
         format!("the channel allows the downgrade from {installed} to {wanted}")
     } else {
@@ -339,12 +321,22 @@ fn remaining_gates(
     decision.gate(GateName::Yank, !yanked, reason, None);
     // Before the pause: a machine that failed stays behind when the channel goes on.
     machine_gates(decision, facts, step);
-    let reason = match (&policy.pause_reason, policy.paused) {
+    let halt = head(policy).halt_reason.as_ref();
+    decision.gate(
+        GateName::Halt,
+        halt.is_none(),
+        halt.map_or("not halted".to_owned(), |why| format!("halted: {why}")),
+        None,
+    );
+    let needs_one =
+        facts.window.is_some() && facts.installed.is_none_or(|installed| policy.recalled.contains(installed));
+    let is_paused = policy.pause.is_some() && !(needs_one && policy.is_good(head(policy), now));
+    let reason = match (policy.pause.as_ref().and_then(|pause| pause.reason.as_ref()), is_paused) {
         (_, false) => "not paused".to_owned(),
         (None, true) => "the channel is paused".to_owned(),
         (Some(why), true) => format!("the channel is paused: {why}"),
     };
-    decision.gate(GateName::Pause, !policy.paused, reason, None);
+    decision.gate(GateName::Pause, !is_paused, reason, None);
     // Before the gates that ask what time it is.
     let clock = view.clock.check(now);
     decision.gate(GateName::Clock, clock.is_trusted(), clock.reason(now), None);
@@ -362,42 +354,15 @@ fn remaining_gates(
 
 /// A node that steps over another release waits for its turn for the target.
 fn rollout_gate(decision: &mut Decision, policy: &ChannelPolicy, facts: &Facts<'_>, step: &Step<'_>, now: UtcTime) {
-    let now = policy.rollout_time(now);
-    let percent = policy.rollout.percent_at(now);
-    // A caller without an id comes last.
     let place = facts.node_id.map_or(PERCENTILE_STEPS - 1, |id| percentile_of(&step.target.artifact, id));
-    let opens = policy.rollout.opens_at(place, facts.labels, now);
-    let (open, opens_at) = match opens {
+    let (open, opens_at) = match policy.opening(head(policy), place, facts.labels, now) {
         RolloutOpening::Now => (true, None),
-        RolloutOpening::At(time) if !policy.paused => (false, Some(time)),
-        // Nobody knows how long the pause lasts.
-        RolloutOpening::At(_) | RolloutOpening::Never => (false, None),
+        _ if facts.skip_rollout == Some(&step.next.artifact) => (true, None),
+        RolloutOpening::At(time) => (false, Some(time)),
+        RolloutOpening::AfterResults | RolloutOpening::Never => (false, None),
     };
-    let share = format!("{percent} % of the machines may install now");
-    if !open && facts.skip_rollout == Some(&step.next.artifact) {
-        let reason = format!("{share}, and an operator asked not to wait");
-        decision.gate(GateName::Rollout, true, reason, None);
-        return;
-    }
-    let is_earlier = opens != policy.rollout.opens_at(place, &Labels::new(), now);
-    let mut reason = match policy.rollout.stage_of(facts.labels).filter(|_| is_earlier) {
-        Some(label) if open => format!("machines with {label} may install now"),
-        Some(label) => format!("waits for the stage of {label}"),
-        None if percent == 100 => "all machines may install now".to_owned(),
-        None if open => format!("{share}, this one too"),
-        None => match opens {
-            RolloutOpening::At(time) => format!("waits for the stage of {} %", policy.rollout.percent_at(time)),
-            _ => share,
-        },
-    };
-    if opens == RolloutOpening::Never {
-        let (product, channel) = (facts.product, facts.channel);
-        let way_on = format!(
-            ", and no stage reaches this one; `updraft channel set {product}:{channel} --rollout ...` at the seed adds stages, and `updraft install {product} --now` on the machine does not wait"
-        );
-        reason.push_str(&way_on);
-    }
-    decision.gate(GateName::Rollout, open, reason, opens_at);
+    let reason = if open { "the rollout has reached this machine" } else { "waits for its stage" };
+    decision.gate(GateName::Rollout, open, reason.to_owned(), opens_at);
 }
 
 fn window_gate(decision: &mut Decision, policy: &ChannelPolicy, facts: &Facts<'_>, step: &Step<'_>, now: UtcTime) {
@@ -440,7 +405,7 @@ fn freshness_gate(
         open = false;
         break;
     }
-    let rolling = policy.rollout.percent_at(policy.rollout_time(now)) < 100;
+    let rolling = !policy.is_complete(head(policy), now);
     let limit_s = policy
         .max_head_age_s
         .map(|seconds| i64::try_from(seconds).unwrap_or(i64::MAX))

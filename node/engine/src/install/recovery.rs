@@ -29,6 +29,7 @@ impl Subscription {
             trial: std::mem::take(&mut found.trial),
             wish: None,
             last: found.journal.as_ref().and_then(|line| line.last.clone()),
+            results: found.journal.as_ref().map(|line| line.results.clone()).unwrap_or_default(),
             skip_rollout: None,
             takes_turns: false,
             replaces: false,

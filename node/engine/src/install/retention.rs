@@ -81,8 +81,7 @@ pub(crate) fn needed(view: &CatalogView, keeper: &Keeper<'_>) -> BTreeMap<Digest
         let spec = &subscription.spec;
         let policy = view.channels.get(&(spec.product.clone(), spec.channel.clone()))?;
         let current = policy
-            .version
-            .as_ref()
+            .newest_version()
             .and_then(|version| view.release(&spec.product, version, spec.platform(keeper.platform)));
         Some((policy, current.map(|release| release.artifact)))
     };

@@ -77,6 +77,7 @@ mod tests {
             remaining_ms: None,
             reason: None,
             last: None,
+            results: Vec::new(),
             outcome,
         }
     }

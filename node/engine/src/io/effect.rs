@@ -16,7 +16,7 @@ use updraft_protocol::time::UtcTime;
 
 use super::{
     CommandRefusal, DeviceKey, DeviceRecord, HoldChange, InstallEffect, JournalEntry, NodeEvent, NodeRecord, PatchStep,
-    PushEffect, SwarmEffect, TurnRecord,
+    PushEffect, RolloutProgress, SwarmEffect, TurnRecord,
 };
 
 /// An item to write to disk. Items are saved in order; a crash between any two does no harm.
@@ -66,15 +66,8 @@ pub enum Effect {
     Hold(HoldChange),
     /// A step that the runtime takes for a release that is pushed to this seed.
     Push(PushEffect),
-    /// Halt a rollout by signing a pause, unless the channel points to another version by now.
-    Halt {
-        product: Product,
-        channel: Channel,
-        /// The version that failed.
-        version: Version,
-        /// The reason for the halt, which is published in the channel's policy.
-        reason: String,
-    },
+    /// Sign the progress of a channel's rollouts. Only on a seed.
+    Progress { product: Product, channel: Channel, progress: Box<RolloutProgress> },
     /// Sign the head again before it gets stale. Only on a seed.
     Resign,
     /// Sign a grant and send it to the machine `peer`. A grant for this seed itself comes back as

@@ -4,7 +4,7 @@ use semver::Version;
 use serde::{Deserialize, Serialize};
 use updraft_protocol::digest::Digest;
 use updraft_protocol::names::Product;
-use updraft_protocol::outcome::{InstallReport, if_understood};
+use updraft_protocol::outcome::{InstallReport, InstallResult, if_understood};
 
 use super::EventKind;
 
@@ -60,6 +60,9 @@ pub struct JournalEntry {
     /// The last install attempt in the install directory, as reported to a seed.
     #[serde(default, deserialize_with = "if_understood")]
     pub last: Option<InstallReport>,
+    /// The results of recent releases in the install directory, as reported to a seed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub results: Vec<InstallResult>,
     /// The result of the install attempt, if any, which is saved in one database transaction with this entry.
     #[serde(skip)]
     pub outcome: Option<AttemptOutcome>,

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use updraft_protocol::members::Terms;
 use updraft_protocol::names::{Channel, Product};
-use updraft_protocol::node_status::{NodeStatus, ProductRecord};
+use updraft_protocol::node_status::{ClosedGate, NodeStatus, ProductRecord};
 use updraft_protocol::time::UtcTime;
 
 /// A seed's record of one node of the fleet.
@@ -40,6 +40,11 @@ impl NodeRecord {
             status: NodeStatus::default(),
             products: Box::default(),
         }
+    }
+
+    /// The gate that the node has reported as closed for a channel.
+    pub fn closed_gate(&self, (product, channel): &(Product, Channel)) -> Option<&ClosedGate> {
+        self.status.closed.iter().find(|closed| closed.product == *product && closed.channel == *channel)
     }
 
     /// The record of a product that the node installs from a channel.

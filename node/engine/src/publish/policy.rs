@@ -10,37 +10,34 @@ use semver::Version;
 use serde::{Deserialize, Serialize};
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::release::Release;
-use updraft_protocol::rollout::{Assignee, ChannelPolicy, HaltThreshold, RollingGroup, Rollout, RolloutSchedule};
+use updraft_protocol::rollout::{
+    AdvanceMode, ChannelPause, ChannelPolicy, HaltThreshold, MachineSelector, RollingGroup, RolloutSchedule,
+};
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::units::duration_text;
 
 pub use self::assign::ITSELF;
-use self::assign::list;
 pub(crate) use self::assign::replaced;
-use self::next_release::DEFAULT_HALT;
-pub use self::next_release::{new_channel, point_to, rollout_of, way_back};
-pub use self::words::{halt_text, rollout_text};
-use crate::io::CommandRefusal;
+use self::offers::DEFAULT_HALT;
+pub(crate) use self::offers::{OFFERS_SOFT_LIMIT, drop_offers, superseded, trim};
+pub use self::offers::{add_offer, new_channel};
+pub use self::text::{halt_text, rollout_text, target_text};
+use crate::io::{CommandRefusal, RolloutProgress};
 use crate::metadata::catalog::CatalogView;
 
 mod assign;
-mod next_release;
-mod turns;
-mod withdrawn;
-mod words;
+mod offers;
+mod rollback;
+mod text;
 
-/// Seconds below which a head's age stops installs between two signatures of the seed, which come
-/// about every six hours.
+/// Maximum head age below which installs stop between two signatures of the seed, which come about every six hours.
 const SHORT_HEAD_AGE_S: u64 = 7 * 3_600;
 
-/// A change of a rollout without a release.
-const NO_TARGET: &str = "the channel points to no release yet; name one with --release";
-
-/// A value, or none any more.
+/// A new value of an optional setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Setting<T> {
-    /// Take it away.
+    /// Removes the setting.
     Off,
     To(T),
 }
@@ -54,81 +51,95 @@ impl<T> Setting<T> {
     }
 }
 
+/// A change of a channel's policy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Change {
-    /// Any of these; what is not named stays.
+    /// Changes the settings that are given.
     Set(Settings),
-    /// Everybody goes back to an earlier release, now.
+    /// Rolls all machines back to an earlier release, now.
+    #[serde(rename = "back", alias = "rollback")]
     Back {
-        /// Where absent, the last good one.
+        /// The target; by default the last known good release.
         #[serde(default)]
         to: Option<Version>,
     },
-    /// Nobody is to install.
+    /// Stops all updates, and the clock of the stages.
     Pause {
-        /// Why, for everybody to read.
+        /// The reason, which every machine shows.
         #[serde(default)]
         reason: Option<String>,
     },
-    /// The seed itself pauses, because this release failed.
+    /// Ends the halt of an offer and forgives its failures. Without a version: ends the pause, or if there is none,
+    /// the halt of the newest offer.
+    Resume {
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        version: Option<Version>,
+    },
+    /// Opens the next stage of an offer, by default of the newest.
+    Advance {
+        #[serde(default)]
+        version: Option<Version>,
+    },
+    /// Applies what the seed has concluded from the results.
     #[serde(skip)]
-    Halt { version: Version, reason: String },
-    /// End the pause.
-    Resume {},
-    /// Nobody is to install this release any more.
+    Progress(Box<RolloutProgress>),
+    /// Keeps further machines from installing a release, or with `undo` allows it again.
     Yank {
         version: Version,
-        /// Or may again.
         #[serde(default)]
         undo: bool,
     },
-    /// These machines install the product, whatever their own settings name.
+    /// Makes machines install the product, whatever their own settings name.
     Assign {
-        to: BTreeSet<Assignee>,
-        /// Products that go from there once this one can start.
+        to: BTreeSet<MachineSelector>,
+        /// Products that this one replaces on those machines.
         #[serde(default)]
         instead_of: BTreeSet<Product>,
     },
-    /// These machines stop it, and remove it.
-    Unassign { from: BTreeSet<Assignee> },
+    /// Makes machines stop and uninstall the product.
+    Unassign { from: BTreeSet<MachineSelector> },
 }
 
-/// Values of a policy.
+/// New values for a policy. Those that are `None` stay.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Settings {
-    /// The release that the channel points to.
+    /// The release to offer, or the offer that `rollout` is for.
     pub release: Option<Version>,
     pub rollout: Option<RolloutSchedule>,
     /// The stages of every later release that has none of its own.
     pub plan: Option<Setting<RolloutSchedule>>,
-    /// How far nodes may go back.
+    /// The condition on which stages open.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub advance: Option<AdvanceMode>,
+    /// The release to which machines may downgrade.
     pub allow_downgrade: Option<Setting<Version>>,
-    /// The product's security floor. It is signed by the targets key, and never lowered here.
+    /// The product's security floor, which the targets key signs. It can only rise.
     pub floor: Option<Version>,
-    /// Percent of failures at which the channel halts.
+    /// Percentage of failures at which an offer halts.
     pub halt_percent: Option<Setting<u8>>,
-    /// Nodes that must have ended before it does.
+    /// Number of results that a halt needs, unless the open stages reach fewer machines.
     pub halt_min_reports: Option<u32>,
-    /// Seconds of silence that count as a failure.
+    /// Seconds without a report after which an install counts as failed.
     pub halt_silence_s: Option<Setting<u64>>,
     /// Seconds after which a head is too old to install by.
     pub max_head_age_s: Option<Setting<u64>>,
-    /// Groups of machines that install in turns; an empty list ends that.
+    /// The rolling update groups; an empty list removes them.
     pub turns: Option<Vec<RollingGroup>>,
 }
 
-/// What a wish comes to.
+/// The result of a change, before it is signed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Changed {
     pub policy: ChannelPolicy,
-    /// The product's next security floor, where it rises.
+    /// The product's next security floor, if it rises.
     pub floor: Option<Version>,
-    /// What is different, in sentences.
+    /// The differences, in sentences.
     pub changes: Vec<String>,
-    /// What the operator should know, in sentences.
     pub warnings: Vec<String>,
+    /// Whether a person should confirm the change first, for a reason that `warnings` gives.
+    pub needs_confirmation: bool,
 }
 
 /// Computes a channel's policy after `change`.
@@ -152,7 +163,7 @@ pub fn apply(
         );
         return Err(text.into());
     }
-    let before = match view.policy(product, channel)? {
+    let mut before = match view.policy(product, channel)? {
         Some(policy) => ChannelPolicy::clone(policy),
         None if matches!(change, Change::Set(Settings { release: Some(_), .. })) => new_channel(product, channel),
         None => {
@@ -161,34 +172,50 @@ pub fn apply(
             )));
         }
     };
-    let policy = before.clone();
-    let (changes, warnings) = (Vec::new(), Vec::new());
-    let mut next = Next { view, product, channel, now, before, policy, floor: None, changes, warnings };
-    match change {
-        Change::Set(settings) => next.set(settings)?,
-        Change::Back { to } => next.back(to.as_ref())?,
-        Change::Pause { reason } => next.pause(reason.as_deref())?,
-        Change::Halt { version, reason } => {
-            if next.policy.paused || next.policy.version.as_ref() != Some(version) {
-                return Err(CommandRefusal::NothingToDo(format!("{product}:{channel} has changed since")));
-            }
-            next.pause(Some(reason))?;
-            next.policy.is_halted = true;
-        }
-        Change::Resume {} => next.resume()?,
-        Change::Yank { version, undo } => next.yank(version, *undo)?,
-        Change::Assign { to, instead_of } => next.assign(to, instead_of)?,
-        Change::Unassign { from } => next.unassign(from),
+    if matches!(change, Change::Progress(progress) if *progress.basis != before) {
+        return Err(CommandRefusal::NothingToDo(format!("{product}:{channel} has changed since")));
     }
-    if next.changes.is_empty() {
+    before.catch_up(now);
+    let (policy, changes, warnings) = (before.clone(), Vec::new(), Vec::new());
+    let mut editor = PolicyEditor {
+        view,
+        product,
+        channel,
+        now,
+        before,
+        policy,
+        floor: None,
+        changes,
+        warnings,
+        needs_confirmation: false,
+    };
+    match change {
+        Change::Set(settings) => editor.set(settings)?,
+        Change::Back { to } => editor.roll_back(to.as_ref())?,
+        Change::Pause { reason } => editor.pause(reason.as_deref())?,
+        Change::Resume { version } => editor.resume(version.as_ref())?,
+        Change::Advance { version } => editor.advance(version.as_ref())?,
+        Change::Progress(progress) => {
+            (editor.policy, editor.changes) = (progress.next.clone(), progress.changes.clone());
+        }
+        Change::Yank { version, undo: false } => editor.yank(version)?,
+        Change::Yank { version, undo: true } => editor.undo_yank(version)?,
+        Change::Assign { to, instead_of } => editor.assign(to, instead_of)?,
+        Change::Unassign { from } => editor.unassign(from)?,
+    }
+    let PolicyEditor { mut policy, floor, changes, mut warnings, needs_confirmation, .. } = editor;
+    if changes.is_empty() {
         return Err(CommandRefusal::NothingToDo(format!("{product}:{channel} is like that already")));
     }
-    next.make_room();
-    next.policy.validate().map_err(|error| error.to_string())?;
-    Ok(Changed { policy: next.policy, floor: next.floor, changes: next.changes, warnings: next.warnings })
+    warnings.extend(trim(&mut policy, view, (product, channel), now).iter().map(|oldest| {
+        format!("the policy cannot list more yanked releases: {oldest} is not yanked any more; `updraft retire {product} {oldest}` removes it")
+    }));
+    policy.validate().map_err(|error| error.to_string())?;
+    Ok(Changed { policy, floor, changes, warnings, needs_confirmation })
 }
 
-struct Next<'a> {
+/// A policy while a change is applied to it, with the messages for the operator.
+struct PolicyEditor<'a> {
     view: &'a CatalogView,
     product: &'a Product,
     channel: &'a Channel,
@@ -198,38 +225,40 @@ struct Next<'a> {
     floor: Option<Version>,
     changes: Vec<String>,
     warnings: Vec<String>,
+    needs_confirmation: bool,
 }
 
 fn or_none(value: Option<&impl fmt::Display>) -> String {
     value.map_or_else(|| "none".to_owned(), ToString::to_string)
 }
 
-impl Next<'_> {
-    /// Tells of a part of the policy if it is different now.
-    fn tell(&mut self, what: &str, show: impl Fn(&ChannelPolicy) -> String) {
+fn comma_list(all: impl IntoIterator<Item = impl ToString>) -> String {
+    let all: Vec<String> = all.into_iter().map(|one| one.to_string()).collect();
+    if all.is_empty() { "none".to_owned() } else { all.join(", ") }
+}
+
+impl PolicyEditor<'_> {
+    /// The channel as commands name it.
+    fn name(&self) -> String {
+        format!("{}:{}", self.product, self.channel)
+    }
+
+    /// Reports a part of the policy if it has changed.
+    fn report(&mut self, part: &str, show: impl Fn(&ChannelPolicy) -> String) {
         let (before, after) = (show(&self.before), show(&self.policy));
         if before != after {
-            self.changes.push(format!("{what}: {before} -> {after}"));
+            self.changes.push(format!("{part}: {before} -> {after}"));
         }
     }
 
     fn set(&mut self, settings: &Settings) -> Result<(), CommandRefusal> {
-        if let Some(allow) = &settings.allow_downgrade {
-            self.policy.allow_downgrade_to = allow.clone().into_option();
-            if let Some(version) = self.policy.allow_downgrade_to.clone() {
-                self.permitted(&version)?;
-            }
-        }
         if let Some(plan) = &settings.plan {
             self.policy.plan = plan.clone().into_option();
-            self.tell("plan for every release", |policy| or_none(policy.plan.as_ref()));
+            self.report("plan for every release", |policy| or_none(policy.plan.as_ref()));
         }
-        match (&settings.release, &settings.rollout) {
-            (Some(version), rollout) => self.point(version, rollout.as_ref())?,
-            (None, Some(schedule)) => self.stage(schedule)?,
-            (None, None) => {}
-        }
-        self.tell("downgrade allowed to", |policy| or_none(policy.allow_downgrade_to.as_ref()));
+        self.policy.advance = settings.advance.unwrap_or(self.policy.advance);
+        self.report("stages open by", |policy| policy.advance.to_string());
+        self.set_offer(settings.release.as_ref(), settings.rollout.as_ref(), settings.allow_downgrade.as_ref())?;
         self.set_halt(settings)?;
         if let Some(age) = settings.max_head_age_s {
             self.policy.max_head_age_s = age.into_option();
@@ -241,14 +270,27 @@ impl Next<'_> {
             }
             let show =
                 |policy: &ChannelPolicy| policy.max_head_age_s.map_or_else(|| "default".to_owned(), duration_text);
-            self.tell("oldest head to install by", show);
+            self.report("oldest head to install by", show);
         }
         if let Some(groups) = &settings.turns {
-            self.set_turns(groups);
+            self.set_groups(groups);
         }
-        match &settings.floor {
-            Some(floor) => self.raise_floor(floor),
-            None => Ok(()),
+        settings.floor.as_ref().map_or(Ok(()), |floor| self.raise_floor(floor))
+    }
+
+    fn set_groups(&mut self, groups: &[RollingGroup]) {
+        self.policy.turns = groups.to_vec();
+        self.report("rolling update groups", |policy| comma_list(&policy.turns));
+        // The limit of a group applies across all products.
+        for ((product, channel), policy) in &self.view.channels {
+            let is_this = product == self.product && channel == self.channel;
+            for other in policy.turns.iter().filter(|_| !is_this) {
+                let is_same = |group: &&RollingGroup| (&group.key, &group.value) == (&other.key, &other.value);
+                let is_meant = self.before.turns.iter().chain(groups).any(|group| is_same(&group));
+                if is_meant && groups.iter().find(is_same).is_none_or(|group| group.at_once > other.at_once) {
+                    self.warnings.push(format!("{product}:{channel} has {other}, and the smallest number holds"));
+                }
+            }
         }
     }
 
@@ -267,7 +309,7 @@ impl Next<'_> {
                 set.silence_s = silence.into_option();
             }
         }
-        self.tell("automatic halt", |policy| policy.halt.as_ref().map_or_else(|| "off".to_owned(), halt_text));
+        self.report("automatic halt", |policy| policy.halt.as_ref().map_or_else(|| "off".to_owned(), halt_text));
         Ok(())
     }
 
@@ -286,7 +328,7 @@ impl Next<'_> {
             all.iter().copied().partition(|release| release.channels.contains(channel));
         if fitting.is_empty() {
             let permitted: BTreeSet<&Channel> = all.iter().flat_map(|r| &r.channels).collect();
-            let (permitted, first) = (list(permitted), first.channels.first().map_or("", Channel::as_str));
+            let (permitted, first) = (comma_list(permitted), first.channels.first().map_or("", Channel::as_str));
             return Err(CommandRefusal::from(format!(
                 "{product} {version} was signed for {permitted} and not for '{channel}'; releases never change: publish the next version for both, with `updraft publish --channel {first} --also-on {channel}`"
             )));
@@ -311,101 +353,54 @@ impl Next<'_> {
         Ok(fitting.into_iter().cloned().collect())
     }
 
-    fn point(&mut self, version: &Version, rollout: Option<&RolloutSchedule>) -> Result<(), CommandRefusal> {
-        self.permitted(version)?;
-        let current = self.policy.version.clone();
-        if current.as_ref() == Some(version) {
-            return rollout.map_or(Ok(()), |schedule| self.stage(schedule));
-        }
-        if let Some(current) = current.filter(|current| version < current)
-            && self.policy.allow_downgrade_to.as_ref() != Some(version)
-        {
-            return Err(CommandRefusal::from(format!(
-                "the channel is at {current}; {version} is older, and machines do not downgrade by themselves. To let them, add --allow-downgrade {version}"
-            )));
-        }
-        let next = self.rollout_of(rollout)?;
-        let text = match (rollout, &self.policy.plan) {
-            (Some(own), _) => own.to_string(),
-            (None, Some(plan)) => format!("{plan}, the plan of the channel"),
-            (None, None) => "everybody now".to_owned(),
-        };
-        point_to(&mut self.policy, version, next, self.now);
-        self.tell("release", |policy| or_none(policy.version.as_ref()));
-        self.changes.push(format!("rollout: {text}"));
-        self.warn_of_rest();
-        if self.policy.paused {
-            self.warnings.push("the channel is paused; no machine installs before `updraft channel resume`".to_owned());
-        }
-        Ok(())
-    }
-
-    fn stage(&mut self, schedule: &RolloutSchedule) -> Result<(), CommandRefusal> {
-        if self.policy.version.is_none() {
-            return Err(NO_TARGET.to_owned().into());
-        }
-        let next = self.rollout_of(Some(schedule))?;
-        let clock = self.policy.rollout_time(self.now);
-        let (had, has) = (self.policy.rollout.percent_at(clock), next.percent_at(clock));
-        if has < had {
-            self.warnings.push(format!(
-                "the rollout narrows from {had} % to {has} %; machines that have installed the release keep it"
-            ));
-        }
-        if self.policy.rollout != next {
-            self.policy.rollout = next;
-            self.changes.push(format!("rollout: {schedule}"));
-        }
-        self.warn_of_rest();
-        Ok(())
-    }
-
-    fn rollout_of(&self, own: Option<&RolloutSchedule>) -> Result<Rollout, CommandRefusal> {
-        rollout_of(&self.policy, own, self.now).map_err(|error| format!("the rollout: {error}").into())
-    }
-
-    fn warn_of_rest(&mut self) {
-        let stages = &self.policy.rollout.stages;
-        if let Some(last) = stages.last().filter(|last| last.percent < 100) {
-            self.warnings.push(format!("the rollout ends at {} %; the others wait until you go on", last.percent));
-        }
-    }
-
     fn pause(&mut self, reason: Option<&str>) -> Result<(), CommandRefusal> {
-        if self.policy.paused && reason.is_none_or(|reason| self.policy.pause_reason.as_deref() == Some(reason)) {
-            return Err(CommandRefusal::NothingToDo(format!("{}:{} is paused already", self.product, self.channel)));
+        let is_same = |pause: &ChannelPause| reason.is_none() || pause.reason.as_deref() == reason;
+        if self.policy.pause.as_ref().is_some_and(is_same) {
+            return Err(CommandRefusal::NothingToDo(format!("{} is paused already", self.name())));
         }
-        self.policy.paused_at = Some(self.policy.rollout_time(self.now));
-        self.policy.paused = true;
-        self.policy.pause_reason = reason.map(str::to_owned);
-        let why = reason.map(|reason| format!(": {reason}")).unwrap_or_default();
-        self.changes.push(format!("paused{why}"));
+        let since = self.policy.stage_clock(self.now);
+        self.policy.pause = Some(ChannelPause { since, reason: reason.map(str::to_owned) });
+        self.changes.push(reason.map_or_else(|| "paused".to_owned(), |reason| format!("paused: {reason}")));
         Ok(())
     }
 
-    fn resume(&mut self) -> Result<(), CommandRefusal> {
-        if !self.policy.paused {
-            return Err(CommandRefusal::NothingToDo(format!("{}:{} is not paused", self.product, self.channel)));
+    /// Ends either the pause or a halt. A change freeze must not forgive a failure that its operator has not seen.
+    fn resume(&mut self, version: Option<&Version>) -> Result<(), CommandRefusal> {
+        if version.is_none() && self.policy.pause.is_some() {
+            self.end_pause();
+            self.changes.push("resumed".to_owned());
+            if let Ok(index) = self.index_of(None) {
+                self.report_stages(index);
+            }
+            return Ok(());
         }
-        let clock = self.policy.rollout_time(self.now);
-        self.policy.rollout.shift(clock, self.now.seconds_since(clock));
-        self.end_pause();
-        self.changes.push("resumed".to_owned());
-        if let Some(version) = &self.policy.version {
-            let rollout = rollout_text(&self.policy.rollout, self.now);
-            self.changes.push(format!("{version} goes to {rollout}"));
+        let (index, name, clock) = (self.index_of(version)?, self.name(), self.policy.stage_clock(self.now));
+        if version.is_none() && self.policy.offers[index].halt_reason.is_none() {
+            let halted = self.policy.offers.iter().rev().find(|offer| offer.halt_reason.is_some());
+            let hint =
+                halted.map(|offer| format!("; `updraft channel resume {name} {}` ends that halt", offer.version));
+            return Err(CommandRefusal::NothingToDo(format!("{name} is not paused{}", hint.unwrap_or_default())));
         }
+        let offer = &mut self.policy.offers[index];
+        if offer.halt_reason.take().is_some() {
+            // The soak time starts again.
+            (offer.opened_at, offer.passed_at) = (clock, None);
+        }
+        offer.resumed_at = Some(self.now);
+        self.changes.push(format!("resumed {}; its failures so far no longer count", offer.version));
+        self.policy.catch_up(self.now);
+        self.report_stages(index);
         Ok(())
     }
 
-    /// What had been counted against the release is forgiven.
+    /// Ends the pause, and postpones all stages by its length.
     fn end_pause(&mut self) {
-        if std::mem::take(&mut self.policy.paused) {
-            self.policy.resumed_at = Some(self.now);
+        let paused_s = self.now.seconds_since(self.policy.stage_clock(self.now));
+        self.policy.pause = None;
+        for offer in self.policy.offers.iter_mut().filter(|offer| offer.open < offer.stages.len()) {
+            offer.opened_at = offer.opened_at.plus_seconds(paused_s);
+            offer.passed_at = offer.passed_at.map(|passed_at| passed_at.plus_seconds(paused_s));
         }
-        self.policy.pause_reason = None;
-        self.policy.paused_at = None;
-        self.policy.is_halted = false;
     }
 
     fn raise_floor(&mut self, wanted: &Version) -> Result<(), CommandRefusal> {
@@ -416,7 +411,7 @@ impl Next<'_> {
                 self.product
             )));
         }
-        if let Some(version) = self.policy.version.as_ref().filter(|version| *version < wanted) {
+        if let Some(version) = self.policy.newest_version().filter(|version| *version < wanted) {
             return Err(CommandRefusal::from(format!(
                 "a floor of {wanted} would exclude {version}, which the channel points to; point the channel to {wanted} or newer first"
             )));
@@ -425,7 +420,7 @@ impl Next<'_> {
             return Ok(());
         }
         let others = self.view.channels_of(self.product).filter(|(channel, _)| *channel != self.channel);
-        let shut = others.filter(|(_, policy)| policy.version.as_ref().is_some_and(|version| version < wanted));
+        let shut = others.filter(|(_, policy)| policy.newest_version().is_some_and(|version| version < wanted));
         let shut: Vec<String> = shut.map(|(channel, _)| channel.to_string()).collect();
         if !shut.is_empty() {
             self.warnings.push(format!("channels that point below the floor offer nothing now: {}", shut.join(", ")));

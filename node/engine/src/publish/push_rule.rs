@@ -151,7 +151,7 @@ fn current_unless_yanked(view: &CatalogView, id: &ReleaseId, channel: &Channel) 
     if policy.yanked.contains(&id.version) {
         return Err(format!("{} was yanked on channel '{channel}'; publish a higher version", id.version).into());
     }
-    Ok(policy.version.clone())
+    Ok(policy.newest_version().cloned())
 }
 
 /// The version of `role` in the current snapshot; 0 for none.

@@ -19,7 +19,7 @@ use updraft_protocol::tuf::{RoleName, Targets, sign_role};
 
 use super::draft::{DraftError, KeySource, KeySourceError, MetadataDraft, TARGETS_DAYS};
 use super::patch_bases::needed_patches;
-use super::policy::{new_channel, point_to, rollout_of};
+use super::policy::{add_offer, new_channel, trim};
 use super::push_rule::{self, RuleError, ValidatedPush};
 use super::signed::SignedMetadata;
 use crate::io::PushedRole;
@@ -96,7 +96,7 @@ pub fn sign(
     if let Some(new) = new {
         next.targets.insert(new.release.path.clone(), new.release.to_target());
         next.targets.extend(new.patches.iter().map(|made| (made.patch.path(), made.patch.to_target())));
-        let needed = retained_patches(&new, view);
+        let needed = retained_patches(&new, view, now);
         next.targets.retain(|path, _| Patch::parse_path(path).is_none_or(|(_, from, to)| needed.contains(&(from, to))));
     }
     retire(&mut next, retired);
@@ -113,10 +113,16 @@ pub fn sign(
 }
 
 /// The patches that stay listed once `new` is published, each as the digests of its base and its result.
-fn retained_patches(new: &NewRelease<'_>, view: &CatalogView) -> BTreeSet<(Digest, Digest)> {
+fn retained_patches(new: &NewRelease<'_>, view: &CatalogView, now: UtcTime) -> BTreeSet<(Digest, Digest)> {
     let product = &new.release.id.product;
-    let others = view.channels.iter().filter(|((of, name), _)| of == product && name != new.channel);
-    let versions = others.filter_map(|(_, policy)| policy.version.as_ref()).chain([&new.release.id.version]).collect();
+    let mut versions = BTreeSet::from([&new.release.id.version]);
+    for (channel, policy) in view.channels_of(product) {
+        // Machines install the newest good offer, or one above it. A release without stages supersedes them all.
+        let is_staged = new.rollout.or(policy.plan.as_ref()).is_some_and(|stages| stages.targets().count() > 1);
+        let good = policy.offers.iter().rposition(|offer| policy.is_good(offer, now)).unwrap_or(0);
+        let offers = policy.offers.iter().skip(good).filter(|_| channel != new.channel || is_staged);
+        versions.extend(offers.map(|offer| &offer.version));
+    }
     let listed = view.patches.iter().filter(|patch| patch.product == *product).map(|patch| &**patch);
     needed_patches(view, &versions, listed.chain(new.patches.iter().map(|made| &made.patch)))
 }
@@ -131,7 +137,7 @@ fn retire(role: &mut Targets, paths: &[String]) {
     });
 }
 
-/// Signs a new metadata set that includes a pushed role unchanged, and points the channel to the role's new release.
+/// Signs a new metadata set that includes a pushed role unchanged, and offers the role's new release on the channel.
 /// Needs only the online keys.
 ///
 /// # Errors
@@ -151,80 +157,14 @@ pub fn accept(
     if let (Some(release), Some(pushed)) = (&validated.release, &push.release) {
         let product = &release.id.product;
         let before = view.channels.get(&(product.clone(), pushed.channel.clone()));
-        let before =
+        let mut policy =
             before.map_or_else(|| new_channel(product, &pushed.channel), |policy| ChannelPolicy::clone(policy));
-        let policy = pointing_to(&release.id.version, pushed.rollout.as_ref(), before, now)?;
+        // The builds of a version may come hours apart. A later one leaves the rollout as the operator has it by then.
+        if policy.offer(&release.id.version).is_none() {
+            add_offer(&mut policy, &release.id.version, pushed.rollout.as_ref(), now)?;
+            trim(&mut policy, view, (product, &pushed.channel), now);
+        }
         draft.set_channel(product, &pushed.channel, &policy);
     }
     Ok((draft.sign(keys)?, validated))
-}
-
-/// Returns `policy` changed to point to `version`. If the channel already points to `version`, the rollout in progress
-/// continues and `rollout` is ignored. The builds of a version may come hours apart, and meanwhile an operator may have
-/// paused the rollout, widened it, or rolled all machines back to this version.
-fn pointing_to(
-    version: &Version,
-    rollout: Option<&RolloutSchedule>,
-    mut policy: ChannelPolicy,
-    now: UtcTime,
-) -> Result<ChannelPolicy, InvalidSchedule> {
-    if policy.version.as_ref() != Some(version) {
-        let next = rollout_of(&policy, rollout, now)?;
-        point_to(&mut policy, version, next, now);
-    }
-    Ok(policy)
-}
-
-#[cfg(test)]
-mod tests {
-    use updraft_protocol::rollout::{PercentStage, Rollout};
-
-    use super::*;
-
-    fn at(seconds: i64) -> UtcTime {
-        UtcTime::from_unix(1_800_000_000 + seconds)
-    }
-
-    fn in_stages() -> ChannelPolicy {
-        let stages = vec![PercentStage { percent: 1, at: at(0) }, PercentStage { percent: 100, at: at(604_800) }];
-        ChannelPolicy {
-            rollout: Rollout { start: at(0), stages, ..Rollout::full() },
-            since: Some(at(0)),
-            resumed_at: Some(at(5)),
-            version: Some(Version::new(2, 0, 0)),
-            ..ChannelPolicy::default()
-        }
-    }
-
-    #[test]
-    fn a_late_build_of_a_version_leaves_its_rollout_as_it_is() {
-        let version = Version::new(2, 0, 0);
-        let stages: RolloutSchedule = "1@now,100@+7d".parse().expect("stages");
-        let began = pointing_to(&version, Some(&stages), ChannelPolicy::default(), at(0)).expect("a policy");
-        let mut resumed = began.clone();
-        resumed.rollout.shift(at(DAY_S), 2 * DAY_S);
-        let widened = ChannelPolicy { rollout: Rollout::full(), ..began.clone() };
-        let sent_back = ChannelPolicy { is_urgent: true, since: Some(at(DAY_S)), ..widened.clone() };
-        for before in [began, resumed, widened, sent_back] {
-            for again in [None, Some(&stages)] {
-                assert_eq!(pointing_to(&version, again, before.clone(), at(8 * DAY_S)), Ok(before.clone()));
-            }
-        }
-    }
-
-    #[test]
-    fn another_version_begins_anew_with_the_stages_of_the_channel() {
-        let next = |plan: Option<&str>| {
-            let plan = plan.map(|plan| plan.parse().expect("a plan"));
-            let before = ChannelPolicy { plan, ..in_stages() };
-            pointing_to(&Version::new(2, 1, 0), None, before, at(10)).expect("a policy")
-        };
-        assert!(next(None).rollout.is_full_at(at(10)));
-        assert_eq!((next(None).since, next(None).resumed_at), (Some(at(10)), None));
-        let staged = next(Some("10@now,100@+1d")).rollout;
-        assert_eq!(
-            staged.stages,
-            [PercentStage { percent: 10, at: at(10) }, PercentStage { percent: 100, at: at(10 + DAY_S) }]
-        );
-    }
 }

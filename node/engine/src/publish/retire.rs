@@ -1,7 +1,7 @@
 //! Chooses the old releases that may be removed from the list of a product.
 //!
-//! Every node downloads the whole list. It needs the newest versions, the version that each channel points to, the
-//! channel's rollback target, and the intermediate releases that older nodes must install first (`--min-from`). The
+//! Every node downloads the whole list. It needs the newest versions, the offers of each channel, and the
+//! intermediate releases that older nodes must install first (`--min-from`). The
 //! number of a removed version is never used again.
 
 use std::collections::BTreeSet;
@@ -9,21 +9,23 @@ use std::collections::BTreeSet;
 use semver::Version;
 use updraft_protocol::names::{Channel, Platform, Product};
 use updraft_protocol::release::Release;
-use updraft_protocol::time::UtcTime;
+use updraft_protocol::rollout::Offer;
 
-use super::policy::way_back;
 use crate::metadata::catalog::CatalogView;
 
 /// The number of newest versions of a product that stay listed by default.
 pub const KEPT_VERSIONS: u32 = 20;
 
-/// The versions of `product` that must stay listed: those that a channel points to, and the intermediate versions
-/// needed to update to them. `new` adds a release that a channel is about to point to.
+/// The versions of `product` that must stay listed: those that a channel offers, and the intermediate versions
+/// needed to update to them. `new` adds a release that a channel is about to offer.
 pub fn needed(view: &CatalogView, product: &Product, new: Option<(&Release, &Channel)>) -> BTreeSet<Version> {
     let listed: Vec<&Release> = listed(view, product, new);
     let channels = || view.channels_of(product);
-    let pointed = channels().filter_map(|(channel, policy)| Some((policy.version.as_ref()?, channel)));
-    let pointed = pointed.chain(new.map(|(release, channel)| (&release.id.version, channel)));
+    let offered = channels().flat_map(|(channel, policy)| {
+        let is_needed = |offer: &&Offer| policy.is_active(offer) || policy.newest_version() == Some(&offer.version);
+        policy.offers.iter().filter(is_needed).map(move |offer| (&offer.version, channel))
+    });
+    let offered = offered.chain(new.map(|(release, channel)| (&release.id.version, channel)));
     let is_yanked = |version: &Version| channels().any(|(_, policy)| policy.yanked.contains(version));
     let floor = view.floors.get(product);
     let may_step =
@@ -31,7 +33,7 @@ pub fn needed(view: &CatalogView, product: &Product, new: Option<(&Release, &Cha
     let steps: Vec<&Release> = listed.iter().filter(may_step).copied().collect();
     let platforms: BTreeSet<&Platform> = listed.iter().map(|release| &release.id.platform).collect();
     let mut needed = BTreeSet::new();
-    for (version, channel) in pointed {
+    for (version, channel) in offered {
         needed.insert(version.clone());
         for platform in &platforms {
             let serves = |release: &&&Release| release.id.platform.runs_on(platform);
@@ -60,15 +62,8 @@ fn step_to<'a>(target: &Release, channel: &Channel, platform: &Platform, steps: 
     steps.iter().filter(leads_there).min_by(order).copied()
 }
 
-/// Target paths of `product` that may be removed from the list, oldest version first. The newest `keep` versions stay,
-/// and so do the channels' rollback targets.
-pub fn retirable(
-    view: &CatalogView,
-    product: &Product,
-    new: Option<(&Release, &Channel)>,
-    keep: u32,
-    now: UtcTime,
-) -> Vec<String> {
+/// Target paths of `product` that may be removed from the list, oldest version first. The newest `keep` versions stay.
+pub fn retirable(view: &CatalogView, product: &Product, new: Option<(&Release, &Channel)>, keep: u32) -> Vec<String> {
     let listed = listed(view, product, new);
     let versions: BTreeSet<&Version> = listed.iter().map(|release| &release.id.version).collect();
     let keep = usize::try_from(keep).unwrap_or(usize::MAX);
@@ -77,12 +72,7 @@ pub fn retirable(
     if old.is_empty() || !view.has_all_channels() {
         return Vec::new();
     }
-    let mut needed = needed(view, product, new);
-    for (channel, policy) in view.channels_of(product) {
-        let moves_on = new.is_some_and(|(new, to)| to == channel && policy.version.as_ref() != Some(&new.id.version));
-        let previous = if moves_on { way_back(policy, now) } else { policy.previous.as_ref() };
-        needed.extend(previous.cloned());
-    }
+    let needed = needed(view, product, new);
     let can_go = |release: &&&Release| old.contains(&release.id.version) && !needed.contains(&release.id.version);
     listed.iter().filter(can_go).map(|release| release.path.clone()).collect()
 }

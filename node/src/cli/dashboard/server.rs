@@ -145,7 +145,7 @@ impl DashboardState {
             NodeRequest::ChangeChannel(request) => {
                 // Only the command line can roll back further than the last known good release.
                 let is_rollout =
-                    matches!(request.change, Change::Pause { .. } | Change::Resume {} | Change::Back { to: None });
+                    matches!(request.change, Change::Pause { .. } | Change::Resume { .. } | Change::Back { to: None });
                 self.may_change && is_rollout
             }
             _ => false,

@@ -173,7 +173,7 @@ impl DemoScript<'_> {
             published.elapsed().as_secs_f64()
         ))?;
         let channels = ApiRequest::Channels { product: None, channel: None };
-        let reason = |view: ChannelsView| view.channels.into_iter().next()?.policy.pause_reason;
+        let reason = |view: ChannelsView| view.channels.into_iter().next()?.policy.offers.pop()?.halt_reason;
         let reason = self.fleet.poll(SEED, &channels, reason).await?;
         self.print(format_args!("The seed halts the rollout before others get it: {reason}."))
     }

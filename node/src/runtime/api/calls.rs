@@ -331,7 +331,7 @@ impl Runtime {
         let view = self.engine.catalog().ok_or_else(unverified)?;
         let pointed = |channel: &str| {
             let channel = channel.parse().ok()?;
-            view.channels.get(&(product.clone(), channel))?.version.clone()
+            view.channels.get(&(product.clone(), channel))?.newest_version().cloned()
         };
         let followed = self.engine.subscriptions().iter().find(|s| s.spec.product == *product);
         let version = match version {

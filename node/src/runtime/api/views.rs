@@ -5,7 +5,8 @@ use updraft_protocol::head::EvidenceSummary;
 use updraft_protocol::members::Refusal;
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::release::ReleaseNotes;
-use updraft_protocol::rollout::ChannelPolicy;
+use updraft_protocol::rollout::legacy::open_labels;
+use updraft_protocol::rollout::{ChannelPolicy, Offer};
 use updraft_protocol::ticket::fingerprint;
 use updraft_protocol::tuf::Freshness;
 
@@ -212,29 +213,29 @@ pub(crate) fn releases(engine: &Engine, product: Option<&Product>, now: Now) -> 
         .iter()
         .filter(|release| product.is_none_or(|product| release.id.product == *product))
         .map(|release| {
-            let pointing: Vec<(&Channel, &ChannelPolicy)> = view
-                .channels
-                .iter()
-                .filter(|((of, _), policy)| {
-                    *of == release.id.product && policy.version.as_ref() == Some(&release.id.version)
-                })
-                .map(|((_, channel), policy)| (channel, &**policy))
-                .collect();
-            let percents = pointing.iter().map(|(_, policy)| policy.rollout.percent_at(policy.rollout_time(now.wall)));
-            let labels =
-                pointing.iter().flat_map(|(_, policy)| policy.rollout.labels_at(policy.rollout_time(now.wall)));
+            let channels = view.channels.iter().filter(|((of, _), _)| *of == release.id.product);
+            let offers = channels.filter_map(|((_, channel), policy)| {
+                // An older offer that is good is only a fallback.
+                let is_newest = policy.newest_version() == Some(&release.id.version);
+                let is_under_way =
+                    |offer: &&Offer| is_newest || policy.is_active(offer) && !policy.is_good(offer, now.wall);
+                Some((channel, &**policy, policy.offer(&release.id.version).filter(is_under_way)?))
+            });
+            let pointing: Vec<(&Channel, &ChannelPolicy, &Offer)> = offers.collect();
+            let percents = pointing.iter().map(|(_, policy, offer)| policy.percent_at(offer, now.wall));
+            let labels = pointing.iter().flat_map(|(_, policy, offer)| open_labels(policy, offer, now.wall));
             let transfer = engine.fetch().view(&release.artifact);
             ReleaseRow {
                 product: release.id.product.clone(),
                 version: release.id.version.to_string(),
                 platform: release.id.platform.clone(),
-                channels: pointing.iter().map(|(channel, _)| (*channel).clone()).collect(),
+                channels: pointing.iter().map(|(channel, ..)| (*channel).clone()).collect(),
                 size_bytes: release.length,
                 content_bytes: release.content.length,
                 format: release.format.to_string(),
                 sha256: release.artifact,
                 rollout_percent: percents.max().unwrap_or(0),
-                rollout_labels: labels.cloned().collect(),
+                rollout_labels: labels.collect(),
                 critical: release.critical,
                 bytes_local: transfer.as_ref().map_or(0, |transfer| transfer.bytes_done),
                 bytes_sent: transfer.as_ref().map_or(0, |transfer| transfer.counts.sent),

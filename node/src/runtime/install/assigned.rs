@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use updraft_protocol::names::{Channel, Product};
-use updraft_protocol::rollout::Assignee;
+use updraft_protocol::rollout::MachineSelector;
 
 use crate::config::{NodeConfig, SubscriptionConfig};
 use crate::control::views::SubscriptionView;
@@ -89,9 +89,9 @@ impl Runtime {
     /// Returns a warning for each label in an assignment that no known machine has, because the label may be misspelt.
     pub(crate) fn unknown_labels(&self, change: &Change) -> Vec<String> {
         let Change::Assign { to, .. } = change else { return Vec::new() };
-        let is_unknown = |assignee: &&Assignee| {
+        let is_unknown = |assignee: &&MachineSelector| {
             let mut machines = self.engine.fleet().values();
-            **assignee != Assignee::All && !machines.any(|node| assignee.includes(&node.status.labels))
+            !assignee.is_all() && !machines.any(|node| assignee.includes(&node.status.labels))
         };
         let unknown = to.iter().filter(is_unknown);
         unknown.map(|label| format!("no machine that this seed knows has the label {label}")).collect()

@@ -20,6 +20,7 @@ use crate::doctor;
 use crate::engine::transfer::fetch::ByteCounts;
 use crate::gateway::ServedRepository as _;
 use crate::runtime::Runtime;
+use crate::runtime::publishing::halts::is_stopped;
 use crate::runtime::transfer::traffic;
 
 /// Maximum number of releases that get their own metrics. Bounds the number of time series that a node exports.
@@ -198,9 +199,7 @@ impl Runtime {
         // One artifact may serve several platforms.
         let mut counted = BTreeSet::new();
         for release in &view.releases {
-            let is_current = view.channels.iter().any(|((product, _), policy)| {
-                *product == release.id.product && policy.version.as_ref() == Some(&release.id.version)
-            });
+            let is_current = view.offers(release);
             let patches = view.patches.iter().filter(|patch| patch.to == release.artifact).map(|patch| &patch.sha256);
             let files = patches.chain([&release.artifact]).filter(|_| is_current);
             let traffic = files.filter_map(|file| Some(self.engine.fetch().view(file)?.counts));
@@ -235,9 +234,13 @@ impl Runtime {
         metrics.gauge("fleet_gone", "Machines that do not connect any more", gone);
         let Some(view) = self.engine.catalog() else { return };
         let channel = |((product, channel), policy): (&(Product, Channel), &Arc<ChannelPolicy>)| {
-            (vec![("product", product.to_string()), ("channel", channel.to_string())], u64::from(policy.paused))
+            (vec![("product", product.to_string()), ("channel", channel.to_string())], u64::from(is_stopped(policy)))
         };
-        metrics.gauges("channel_paused", "1 if the channel is paused", view.channels.iter().map(channel).collect());
+        metrics.gauges(
+            "channel_paused",
+            "1 if the channel is paused, or its newest release is halted",
+            view.channels.iter().map(channel).collect(),
+        );
         let now = self.now().wall;
         let expiry = doctor::expiries(&view.trusted)
             .map(|(role, expires)| (vec![("role", role.to_string())], ConstGauge::new(expires.seconds_since(now))));

@@ -99,7 +99,7 @@ fn subject_of_effect<'a>(engine: &'a Engine, effect: &'a Effect) -> (LogSubject<
             (LogSubject::installed_in(engine, directory), matches!(effect, InstallEffect::Inspect { .. }))
         }
         Effect::Journal(entry) => (LogSubject::Product(&entry.product), false),
-        Effect::Subscribe { product, .. } | Effect::Halt { product, .. } => (LogSubject::Product(product), false),
+        Effect::Subscribe { product, .. } | Effect::Progress { product, .. } => (LogSubject::Product(product), false),
         _ => (LogSubject::Node, false),
     }
 }

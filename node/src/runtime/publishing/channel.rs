@@ -3,6 +3,7 @@
 use semver::Version;
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::rollout::ChannelPolicy;
+use updraft_protocol::rollout::legacy::ReleasePointer;
 use updraft_protocol::time::UtcTime;
 
 use super::signing::SignedChange;
@@ -11,7 +12,7 @@ use crate::config::NodeRole;
 use crate::control::channels::{ChannelChangeView, ChannelRequest, ChannelRow, ChannelsView};
 use crate::control::messages::{ApiResponse, ErrorBody};
 use crate::control::views::Schema;
-use crate::engine::fleet::halt::InstallTally;
+use crate::engine::fleet::tally::InstallTally;
 use crate::engine::io::{EventKind, NodeEvent};
 use crate::engine::metadata::catalog::CatalogView;
 use crate::engine::publish::policy::{self, Change, Changed};
@@ -28,8 +29,9 @@ fn row(
     outcomes: Option<InstallTally>,
     now: UtcTime,
 ) -> ChannelRow {
-    let rollout_percent = policy.rollout.percent_at(policy.rollout_time(now));
-    ChannelRow { product: product.clone(), channel: channel.clone(), policy, rollout_percent, floor, outcomes }
+    let rollout_percent = policy.offers.last().map_or(100, |offer| policy.percent_at(offer, now));
+    let pointer = ReleasePointer::for_api(&policy, now);
+    ChannelRow { product: product.clone(), channel: channel.clone(), pointer, policy, rollout_percent, floor, outcomes }
 }
 
 /// Computes the channel's next policy, without signing it.
@@ -56,7 +58,16 @@ fn changed_view(
     let floor = changed.floor.or_else(|| view.floors.get(&request.product).cloned());
     let channel = row((&request.product, &request.channel), changed.policy, floor, None, wall_clock());
     let (warnings, dry_run) = (changed.warnings, timestamp_version.is_none());
-    ChannelChangeView { schema: Schema, channel, changes: changed.changes, warnings, dry_run, timestamp_version }
+    let needs_confirmation = changed.needs_confirmation;
+    ChannelChangeView {
+        schema: Schema,
+        channel,
+        changes: changed.changes,
+        warnings,
+        needs_confirmation,
+        dry_run,
+        timestamp_version,
+    }
 }
 
 /// Signs the next metadata set, with the requested change to a channel's policy.
@@ -69,9 +80,12 @@ pub(crate) fn sign(
     let (product, channel) = (&request.product, &request.channel);
     let changed = plan(request, view, keys, now)?;
     let signed = publisher::policy::sign(&changed, product, channel, view, keys, now).map_err(failure)?;
-    let is_halt = matches!(request.change, Change::Halt { .. });
-    let kind = if is_halt { EventKind::ChannelHalted } else { EventKind::ChannelChanged };
-    let version = changed.policy.version.clone();
+    let halted = match &request.change {
+        Change::Progress(progress) => progress.halted().last(),
+        _ => None,
+    };
+    let kind = if halted.is_some() { EventKind::ChannelHalted } else { EventKind::ChannelChanged };
+    let version = halted.or(changed.policy.newest_version()).cloned();
     let text = format!("{product}:{channel}: {}", changed.changes.join("; "));
     let event = NodeEvent { kind, product: Some(product.clone()), version, peer: None, text };
     let response = changed_view(request, changed, view, signed.version());
@@ -81,6 +95,19 @@ pub(crate) fn sign(
 impl CallHandler {
     /// Changes the policy of a channel, or only reports the effect in a dry run.
     pub(crate) async fn change_channel(&self, request: ChannelRequest) -> CallResult {
+        if matches!(request.change, Change::Back { .. }) {
+            // The target depends on results that may have arrived since the seed last signed any.
+            let followed = (request.product.clone(), request.channel.clone());
+            let querying = self.event_loop.query(move |runtime| {
+                runtime.engine.count_machines(runtime.now());
+                runtime.engine.rollout_progress(&followed, runtime.now())
+            });
+            if let Some(progress) = querying.await? {
+                let (product, channel) = (request.product.clone(), request.channel.clone());
+                // If the seed cannot sign, the rollback itself says why.
+                let _ = self.event_loop.sign_progress(product, channel, Box::new(progress)).await;
+            }
+        }
         let change = request.change.clone();
         let querying = self.event_loop.query(move |runtime| {
             let warnings = runtime.unknown_labels(&change).into_iter().chain(runtime.offline_warning());
@@ -111,7 +138,9 @@ impl Runtime {
             product.is_none_or(|product| of == product) && channel.is_none_or(|channel| name == channel)
         };
         // Only a seed receives reports.
-        let outcomes = |key: &_| (self.config.role == NodeRole::Seed).then(|| self.engine.install_tally(key));
+        let newest = |key: &_| self.engine.fleet_counters().results(key, now.wall).last();
+        let totals = |key: &_| newest(key).map(|results| results.tally.totals(results.open())).unwrap_or_default();
+        let outcomes = |key: &_| (self.config.role == NodeRole::Seed).then(|| totals(key));
         let wanted = view.channels.iter().filter(|(key, _)| is_wanted(key));
         let channels = wanted.map(|(key, policy)| {
             let floor = view.floors.get(&key.0).cloned();

@@ -1,56 +1,82 @@
-//! The automatic halt that a seed signs after nodes have reported failures, and warnings about paused channels.
+//! The progress of rollouts that a seed signs by itself, and warnings about channels that are paused or halted.
 
-use semver::Version;
 use updraft_protocol::names::{Channel, Product};
+use updraft_protocol::rollout::ChannelPolicy;
 
 use super::channel;
 use crate::common::tasks::spawn;
 use crate::control::channels::ChannelRequest;
 use crate::control::fleet::PausedRow;
-use crate::control::messages::ErrorCode;
+use crate::control::messages::{ErrorBody, ErrorCode};
 use crate::engine::Engine;
+use crate::engine::io::RolloutProgress;
 use crate::engine::publish::policy::Change;
 use crate::runtime::Runtime;
+use crate::runtime::event_loop::EventLoop;
+
+impl EventLoop {
+    /// Signs the progress of a channel's rollouts, unless the channel has changed since.
+    pub(super) async fn sign_progress(
+        &self,
+        product: Product,
+        channel: Channel,
+        progress: Box<RolloutProgress>,
+    ) -> Result<(), ErrorBody> {
+        let request = ChannelRequest { product, channel, change: Change::Progress(progress), dry_run: false };
+        match self.sign(None, move |view, keys, now| channel::sign(&request, view, keys, now)).await {
+            Err(body) if body.code != ErrorCode::NothingToDo => Err(body),
+            _ => Ok(()),
+        }
+    }
+}
 
 impl Runtime {
-    /// Halts the rollout of `version` on a channel, unless the channel is already paused or now points to another
-    /// version.
-    pub(crate) fn halt(&self, product: Product, channel: Channel, version: Version, reason: String) {
+    /// Signs the progress of a channel's rollouts in the background. A failure raises an alarm.
+    pub(crate) fn sign_progress(&self, product: Product, channel: Channel, progress: Box<RolloutProgress>) {
         let event_loop = self.event_loop.clone();
         spawn(async move {
-            let change = Change::Halt { version, reason: reason.clone() };
-            let request = ChannelRequest { product: product.clone(), channel: channel.clone(), change, dry_run: false };
-            let signing = event_loop.sign(None, move |view, keys, now| channel::sign(&request, view, keys, now));
-            if let Err(body) = signing.await
-                && body.code != ErrorCode::NothingToDo
-            {
-                let text = format!("{product}:{channel} should be paused ({reason}) and cannot be: {}", body.message);
-                event_loop.alarm(Some(product), text).await;
+            let change = format!("{product}:{channel} should change ({})", progress.changes.join("; "));
+            if let Err(body) = event_loop.sign_progress(product.clone(), channel, progress).await {
+                event_loop.alarm(Some(product), format!("{change} and cannot: {}", body.message)).await;
             }
         });
     }
 
-    /// A warning for each paused channel.
+    /// A warning for each channel that is paused, or whose newest offer is halted.
     pub(crate) fn pause_warnings(&self) -> Vec<String> {
-        let text = |row: PausedRow| {
-            let why = row.reason.map(|reason| format!(": {reason}")).unwrap_or_default();
-            format!(
-                "{}:{} is paused{why}; no machine installs from it before `updraft channel resume`",
-                row.product, row.channel
-            )
-        };
-        paused(&self.engine).into_iter().map(text).collect()
+        let channels = self.engine.catalog().into_iter().flat_map(|view| &view.channels);
+        let warnings = channels.filter_map(|((product, channel), policy)| {
+            let name = format!("{product}:{channel}");
+            let Some(pause) = &policy.pause else {
+                let reason = newest_halt(policy)?;
+                return Some(format!(
+                    "{name} is halted: {reason}; publish a fix, or run `updraft channel resume {name}`"
+                ));
+            };
+            let reason = pause.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+            Some(format!("{name} is paused{reason}; no machine updates from it before `updraft channel resume`"))
+        });
+        warnings.collect()
     }
 }
 
+/// The reason for which a channel's newest offer is halted, unless an operator has yanked it since.
+fn newest_halt(policy: &ChannelPolicy) -> Option<&String> {
+    policy.offers.last().filter(|offer| !policy.yanked.contains(&offer.version))?.halt_reason.as_ref()
+}
+
+/// Whether a channel is paused, or its newest offer is halted. Monitoring sees both as a pause.
+pub(crate) fn is_stopped(policy: &ChannelPolicy) -> bool {
+    policy.pause.is_some() || newest_halt(policy).is_some()
+}
+
+/// The channels that are paused, or whose newest offer is halted.
 pub(crate) fn paused(engine: &Engine) -> Vec<PausedRow> {
-    let Some(view) = engine.catalog() else { return Vec::new() };
-    let paused = view.channels.iter().filter(|(_, policy)| policy.paused);
-    paused
-        .map(|((product, channel), policy)| PausedRow {
-            product: product.clone(),
-            channel: channel.clone(),
-            reason: policy.pause_reason.clone(),
-        })
-        .collect()
+    let channels = engine.catalog().into_iter().flat_map(|view| &view.channels);
+    let row = |((product, channel), policy): (&(Product, Channel), &ChannelPolicy)| PausedRow {
+        product: product.clone(),
+        channel: channel.clone(),
+        reason: policy.pause.as_ref().and_then(|pause| pause.reason.as_ref()).or(newest_halt(policy)).cloned(),
+    };
+    channels.filter(|(_, policy)| is_stopped(policy)).map(|(key, policy)| row((key, policy))).collect()
 }

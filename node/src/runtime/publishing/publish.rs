@@ -233,7 +233,7 @@ impl PublishSession {
         let (timestamp_version, retired) = self
             .sign_and_submit(&request.product, Some((prepared.clone(), request.clone())), |view| {
                 let new = Some((&prepared.release, &request.channel));
-                Ok(retirable(view, &request.product, new, request.keep, wall_clock()))
+                Ok(retirable(view, &request.product, new, request.keep))
             })
             .await?;
         let mut response = publish_view(&request, &prepared, Some(timestamp_version));
@@ -471,15 +471,15 @@ fn publish_view(request: &PublishRequest, prepared: &PreparedRelease, timestamp_
 /// Describes the staged rollout of the published release; `None` if all machines may install it now.
 fn stages(request: &PublishRequest, view: &CatalogView, now: UtcTime) -> Option<String> {
     let policy = view.channels.get(&(request.product.clone(), request.channel.clone()))?;
-    let is_offered = policy.version.as_ref() == Some(&request.version) && !policy.paused;
-    (is_offered && !policy.rollout.is_full_at(now)).then(|| rollout_text(&policy.rollout, now))
+    let offer = policy.offer(&request.version).filter(|_| policy.pause.is_none())?;
+    (!policy.is_complete(offer, now)).then(|| rollout_text(policy, offer, now))
 }
 
 /// Returns a warning if the release's channel is paused, because no machine then installs the release.
 fn pause_warning(request: &PublishRequest, view: &CatalogView) -> Option<String> {
     let (product, channel) = (&request.product, &request.channel);
-    let policy = view.channels.get(&(product.clone(), channel.clone())).filter(|policy| policy.paused)?;
-    let why = policy.pause_reason.as_ref().map(|why| format!(" ({why})")).unwrap_or_default();
+    let pause = view.channels.get(&(product.clone(), channel.clone()))?.pause.as_ref()?;
+    let why = pause.reason.as_ref().map(|why| format!(" ({why})")).unwrap_or_default();
     Some(format!(
         "channel '{channel}' is paused{why}: no machine installs it before `updraft channel resume {product}:{channel}`"
     ))

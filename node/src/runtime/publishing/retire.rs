@@ -9,13 +9,12 @@ use crate::control::views::Schema;
 use crate::engine::metadata::catalog::CatalogView;
 use crate::engine::publish::retire::{KEPT_VERSIONS, needed, retirable};
 use crate::runtime::api::calls::failure;
-use crate::runtime::startup::open::wall_clock;
 
 /// Returns the target paths of the releases that `request` selects for retirement.
 pub(crate) fn paths(request: &RetireRequest, view: &CatalogView) -> Result<Vec<String>, ErrorBody> {
     let product = &request.product;
     if request.versions.is_empty() {
-        return Ok(retirable(view, product, None, request.keep.unwrap_or(KEPT_VERSIONS), wall_clock()));
+        return Ok(retirable(view, product, None, request.keep.unwrap_or(KEPT_VERSIONS)));
     }
     let needed = needed(view, product, None);
     let mut paths = Vec::new();

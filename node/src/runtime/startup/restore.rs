@@ -237,6 +237,7 @@ mod tests {
             remaining_ms: None,
             reason: None,
             last: None,
+            results: Vec::new(),
             outcome: None,
         }
     }

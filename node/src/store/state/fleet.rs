@@ -71,7 +71,7 @@ mod tests {
             text: "why".to_owned(),
         };
         let followed = ("app".parse().expect("a name"), "stable".parse().expect("a name"));
-        let record = ProductRecord { runs: Some(Version::new(0, 9, 0)), last: Some(last) };
+        let record = ProductRecord { runs: Some(Version::new(0, 9, 0)), last: Some(last), ..ProductRecord::default() };
         let products = [(followed, record)].into_iter().collect();
         NodeRecord { may_vote_since: Some(at), products, ..NodeRecord::new(at) }
     }

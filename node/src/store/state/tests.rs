@@ -54,6 +54,7 @@ fn line(state: InstallState) -> JournalEntry {
         remaining_ms: None,
         reason: Some("no room".to_owned()),
         last: None,
+        results: Vec::new(),
         outcome: None,
     }
 }

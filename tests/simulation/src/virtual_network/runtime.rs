@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use semver::Version;
-use updraft_engine::io::{Effect, EventKind, Input, InstallEffect};
+use updraft_engine::io::{Effect, EventKind, Input, InstallEffect, RolloutProgress};
 use updraft_engine::publish::policy::Change;
 
 use super::installs::version_of;
@@ -44,7 +44,7 @@ pub struct Observation {
 /// A signature that the seed's engine has requested.
 #[derive(Debug)]
 enum SigningRequest {
-    Halt { version: Version, reason: String },
+    Progress(Box<RolloutProgress>),
     Renewal,
 }
 
@@ -144,9 +144,8 @@ impl VirtualNetwork {
                 Some((EventKind::InstallFailed, version)) => self.record(index, ObservedEvent::Failed(version.clone())),
                 _ => {}
             },
-            Effect::Halt { version, reason, .. } => {
-                let request = SigningRequest::Halt { version: version.clone(), reason: reason.clone() };
-                self.runtime().signing_requests.push(request);
+            Effect::Progress { progress, .. } => {
+                self.runtime().signing_requests.push(SigningRequest::Progress(progress.clone()));
             }
             Effect::Resign => self.runtime().signing_requests.push(SigningRequest::Renewal),
             _ => {}
@@ -164,10 +163,13 @@ impl VirtualNetwork {
         for request in std::mem::take(&mut self.runtime().signing_requests) {
             match request {
                 SigningRequest::Renewal => self.sign_again(),
-                SigningRequest::Halt { version, reason } => {
+                SigningRequest::Progress(progress) => {
+                    let halted: Vec<Version> = progress.halted().cloned().collect();
                     // The seed refuses if the channel has changed since the request.
-                    if self.try_change_channel(&Change::Halt { version: version.clone(), reason }).is_ok() {
-                        self.record(0, ObservedEvent::Halted(version));
+                    if self.try_change_channel(&Change::Progress(progress)).is_ok() {
+                        for version in halted {
+                            self.record(0, ObservedEvent::Halted(version));
+                        }
                     }
                 }
             }

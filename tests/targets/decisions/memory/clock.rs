@@ -5,8 +5,9 @@ use updraft_engine::install::gates::{GateName, Verdict};
 use updraft_engine::io::{Effect, EventKind, Input, OperatorCommand, SwarmEffect};
 use updraft_engine::metadata::clock::{ClockState, MAX_AHEAD_S};
 use updraft_protocol::meta::MetaFile;
-use updraft_protocol::rollout::{ChannelPolicy, PercentStage, Rollout};
+use updraft_protocol::rollout::ChannelPolicy;
 use updraft_protocol::time::UtcTime;
+use updraft_simulation::repository::{offering, offering_in_stages};
 
 use super::{EngineFixture, at, publisher, release, version};
 
@@ -152,23 +153,18 @@ fn a_new_machine_whose_clock_is_ahead_is_advised_to_set_it() {
 fn during_a_rollout_a_head_is_trusted_for_a_day_and_else_until_it_expires() {
     let (repository, mut forge) = publisher(&["1.0.0"]);
     let mut machine = EngineFixture::new(repository);
-    let stages = vec![PercentStage { percent: 99, at: at(0) }];
-    let rolling = ChannelPolicy {
-        rollout: Rollout { start: at(0), stages, ..Rollout::full() },
-        version: Some(version("1.0.0")),
-        ..ChannelPolicy::default()
-    };
+    let rolling = offering_in_stages(version("1.0.0"), "99@now", at(0));
     forge.set_channel(&rolling, at(0));
     machine.take(forge.sign(at(0)));
     machine.tick_at(at(86_400));
     assert!(gate(&machine, GateName::Freshness).0);
     machine.tick_at(at(86_401));
     assert!(!gate(&machine, GateName::Freshness).0, "a pause may be hidden");
-    forge.set_channel(&ChannelPolicy { version: Some(version("1.0.0")), ..ChannelPolicy::default() }, at(0));
+    forge.set_channel(&offering(version("1.0.0")), at(0));
     machine.take(forge.sign(at(86_401)));
     machine.tick_at(at(86_401).plus_days(13));
     assert!(gate(&machine, GateName::Freshness).0);
-    let short = ChannelPolicy { max_head_age_s: Some(60), version: Some(version("1.0.0")), ..ChannelPolicy::default() };
+    let short = ChannelPolicy { max_head_age_s: Some(60), ..offering(version("1.0.0")) };
     forge.set_channel(&short, machine.now.wall);
     let signed_at = machine.now.wall;
     machine.take(forge.sign(signed_at));

@@ -8,7 +8,8 @@ use updraft_engine::install::gates::{Decision, Facts, Verdict, plan};
 use updraft_engine::metadata::catalog::CatalogView;
 use updraft_protocol::names::{Channel, Platform};
 use updraft_protocol::node_status::Labels;
-use updraft_protocol::rollout::{ChannelPolicy, PercentStage, Rollout};
+use updraft_protocol::rollout::{ChannelPause, ChannelPolicy};
+use updraft_simulation::repository::offering_in_stages;
 
 use super::*;
 
@@ -36,13 +37,15 @@ prop_compose! {
         version in prop::option::of(any_version()),
         paused in prop::bool::weighted(0.2),
         yanked in prop::collection::btree_set(any_version(), 0..3),
-        allow_downgrade_to in prop::option::of(any_version()),
+        allows_downgrade in any::<bool>(),
         max_head_age_s in prop::option::of(0..100_000_u64),
         percent in prop::option::of(0..=100_u8),
     ) -> ChannelPolicy {
-        let stages = percent.map(|percent| PercentStage { percent, at: at(-10) }).into_iter().collect();
-        let rollout = Rollout { start: at(-20), stages, ..Rollout::full() };
-        ChannelPolicy { version, rollout, paused, yanked, allow_downgrade_to, max_head_age_s, ..ChannelPolicy::default() }
+        let stages = format!("{}@now", percent.unwrap_or(100));
+        let mut offers = version.map(|version| offering_in_stages(version, &stages, at(-10)).offers).unwrap_or_default();
+        offers.iter_mut().for_each(|offer| offer.allows_downgrade = allows_downgrade);
+        let pause = paused.then(|| ChannelPause { since: at(-5), reason: None });
+        ChannelPolicy { offers, pause, yanked, max_head_age_s, ..ChannelPolicy::default() }
     }
 }
 
@@ -94,9 +97,9 @@ proptest! {
         let signed = view.trusted.all_targets();
         let entry = signed.iter().find(|(path, ..)| *path == release.path).expect("unsigned");
         prop_assert_eq!(entry.1.sha256(), Some(release.artifact));
-        prop_assert!(!policy.yanked.contains(wanted) && !policy.paused);
+        prop_assert!(!policy.yanked.contains(wanted) && (policy.pause.is_none() || installed.is_none()));
         if installed.as_ref().is_some_and(|installed| installed > wanted) {
-            prop_assert_eq!(policy.allow_downgrade_to.as_ref(), Some(wanted));
+            prop_assert!(policy.offers[0].allows_downgrade);
         }
     }
 

@@ -171,7 +171,7 @@ impl HistoryDriver {
                 Change::Set(Settings { plan: Some(Setting::To(schedule_of(plan))), ..Settings::default() })
             }
             ChannelCommand::Pause => Change::Pause { reason: None },
-            ChannelCommand::Resume => Change::Resume {},
+            ChannelCommand::Resume => Change::Resume { version: None },
             ChannelCommand::Yank { .. } => Change::Yank { version: version_of(named), undo: false },
             ChannelCommand::Rollback => Change::Back { to: None },
             ChannelCommand::RollbackTo { .. } => Change::Back { to: Some(version_of(named)) },
@@ -188,7 +188,7 @@ impl HistoryDriver {
             ChannelCommand::Yank { .. } => self.model.yank(named),
             ChannelCommand::RollbackTo { .. } => self.model.roll_back(named, true),
             ChannelCommand::Rollback => {
-                let target = self.policy().and_then(|policy| policy.version.as_ref()).expect("a rollback's target");
+                let target = self.policy().and_then(|policy| policy.newest_version()).expect("a rollback's target");
                 self.model.roll_back(release_of(target), false);
             }
             ChannelCommand::Publish { .. } => {}

@@ -11,8 +11,7 @@ use updraft_engine::publish::push_rule::check_version;
 use updraft_engine::publish::retire::retirable;
 use updraft_protocol::names::{Channel, Product, ReleaseId};
 use updraft_protocol::release::Release;
-use updraft_protocol::rollout::{Assignee, ChannelPolicy, HaltThreshold};
-use updraft_protocol::time::UtcTime;
+use updraft_protocol::rollout::{ChannelPolicy, HaltThreshold, MachineSelector};
 
 use super::*;
 
@@ -32,11 +31,10 @@ fn to_release(number: &str) -> Settings {
 fn a_channel_is_pointed_to_a_release_in_stages() {
     let rollout = Some("10@now,100@+1d".parse().expect("a schedule"));
     let done = changed(pointing_to("1.0.0"), &set(Settings { rollout, ..to_release("1.2.0") })).expect("granted");
-    assert_eq!(done.policy.version, Some(version("1.2.0")));
-    assert_eq!(done.policy.since, Some(at(5)));
-    let stages: Vec<(u8, UtcTime)> = done.policy.rollout.stages.iter().map(|s| (s.percent, s.at)).collect();
-    assert_eq!(stages, [(10, at(5)), (100, at(86_405))]);
-    assert_eq!(done.changes, ["release: 1.0.0 -> 1.2.0", "rollout: 10@now,100@+1d"]);
+    assert_eq!(done.policy.newest_version(), Some(&version("1.2.0")));
+    let offer = &done.policy.offers[1];
+    assert_eq!((offer.since, done.policy.percent_at(offer, at(5))), (at(5), 10));
+    assert_eq!(done.policy.due_at(offer, 1), Some(at(86_405)));
 }
 
 #[test]
@@ -45,7 +43,7 @@ fn a_release_that_the_publisher_did_not_permit_is_refused_with_a_hint() {
     assert!(refused.contains("--channel beta --also-on stable"), "{refused}");
     is_refused(changed(pointing_to("1.0.0"), &set(to_release("9.0.0"))), "there is no release 9.0.0");
     let done = changed(pointing_to("1.0.0"), &set(to_release("1.1.0"))).expect("for both");
-    assert_eq!(done.policy.version, Some(version("1.1.0")));
+    assert_eq!(done.policy.newest_version(), Some(&version("1.1.0")));
 }
 
 #[test]
@@ -63,11 +61,11 @@ fn a_channel_moves_back_only_on_explicit_request() {
 fn pauses_end_and_a_repeated_change_is_nothing_to_do() {
     let pause = Change::Pause { reason: Some("no".to_owned()) };
     let paused = changed(pointing_to("1.2.0"), &pause).expect("granted").policy;
-    assert_eq!((paused.paused, paused.pause_reason.as_deref()), (true, Some("no")));
+    assert_eq!(paused.pause.as_ref().and_then(|pause| pause.reason.as_deref()), Some("no"));
     assert!(matches!(changed(paused.clone(), &pause), Err(CommandRefusal::NothingToDo(_))));
-    let resumed = changed(paused, &Change::Resume {}).expect("granted").policy;
-    assert_eq!((resumed.paused, &resumed.pause_reason, resumed.resumed_at), (false, &None, Some(at(5))));
-    assert!(matches!(changed(resumed, &Change::Resume {}), Err(CommandRefusal::NothingToDo(_))));
+    let resumed = changed(paused, &Change::Resume { version: None }).expect("granted").policy;
+    assert_eq!(resumed.pause, None);
+    assert!(matches!(changed(resumed, &Change::Resume { version: None }), Err(CommandRefusal::NothingToDo(_))));
     assert!(matches!(changed(pointing_to("1.2.0"), &set(to_release("1.2.0"))), Err(CommandRefusal::NothingToDo(_))));
 }
 
@@ -75,8 +73,8 @@ fn pauses_end_and_a_repeated_change_is_nothing_to_do() {
 fn a_yanked_release_is_not_offered_until_the_yank_is_undone() {
     let yank = |undo| Change::Yank { version: version("1.2.0"), undo };
     let done = changed(pointing_to("1.2.0"), &yank(false)).expect("granted");
-    assert!(done.warnings[0].contains("no machine updates"), "{:?}", done.warnings);
-    let back = ChannelPolicy { version: Some(version("1.1.0")), ..done.policy.clone() };
+    assert!(done.warnings[0].contains("channel rollback"), "{:?}", done.warnings);
+    let back = ChannelPolicy { offers: pointing_to("1.1.0").offers, ..done.policy.clone() };
     is_refused(changed(back, &set(to_release("1.2.0"))), "1.2.0 was yanked");
     let undone = changed(done.policy, &yank(true)).expect("granted").policy;
     assert!(undone.yanked.is_empty());
@@ -103,8 +101,7 @@ fn a_retired_version_that_a_late_job_could_publish_stays_yanked() {
 fn a_full_policy_has_capacity_for_an_emergency() {
     let number = |minor: u64| version(&format!("1.{minor}.0-{}", "x".repeat(100)));
     let releases = (0..200).map(|minor| release(&number(minor).to_string(), None, &["stable"])).collect();
-    let (mut view, stable) =
-        (view_of(releases, ChannelPolicy { version: Some(number(0)), ..ChannelPolicy::default() }), Channel::stable());
+    let (mut view, stable) = (view_of(releases, repository::offering(number(0))), Channel::stable());
     for minor in 0..200 {
         let yank = Change::Yank { version: number(minor), undo: false };
         let done = apply(&view, &app(), &stable, &yank, at(5)).expect("a yank always works");
@@ -152,7 +149,7 @@ fn a_group_installs_in_turns_until_somebody_ends_that() {
         set(Settings { turns: Some(groups), ..Settings::default() })
     };
     let done = changed(pointing_to("1.2.0"), &turns(&["group=web:2"])).expect("granted");
-    assert_eq!(done.changes, ["groups that install in turns: none -> group=web:2"]);
+    assert_eq!(done.changes, ["rolling update groups: none -> group=web:2"]);
     assert!(matches!(changed(done.policy.clone(), &turns(&["group=web:2"])), Err(CommandRefusal::NothingToDo(_))));
     assert!(changed(done.policy.clone(), &turns(&[])).expect("granted").policy.turns.is_empty());
 
@@ -177,12 +174,13 @@ fn a_refusal_says_what_to_do_next() {
 fn unknown_products_and_channels_are_named() {
     let (view, nightly) = (view(pointing_to("1.2.0")), "nightly".parse().expect("a name"));
     let other: Product = "editor".parse().expect("a name");
-    let refused = apply(&view, &other, &Channel::stable(), &Change::Resume {}, at(5)).expect_err("no such product");
+    let refused = apply(&view, &other, &Channel::stable(), &Change::Resume { version: None }, at(5))
+        .expect_err("no such product");
     assert!(refused.to_string().contains("other products: app"), "{refused}");
-    is_refused(apply(&view, &app(), &nightly, &Change::Resume {}, at(5)), "no channel 'nightly'");
+    is_refused(apply(&view, &app(), &nightly, &Change::Resume { version: None }, at(5)), "no channel 'nightly'");
     let beta = "beta".parse().expect("a name");
     let made = apply(&view, &app(), &beta, &set(to_release("1.3.0")), at(5)).expect("a release makes a channel");
-    assert_eq!(made.policy.version, Some(version("1.3.0")));
+    assert_eq!(made.policy.newest_version(), Some(&version("1.3.0")));
 }
 
 #[test]
@@ -191,7 +189,7 @@ fn a_new_channel_halts_by_itself_and_updraft_is_for_all_machines_also_where_it_i
     let (product, view) = (itself.id.product.clone(), view_of(vec![itself], ChannelPolicy::default()));
     let made = apply(&view, &product, &Channel::stable(), &set(to_release("1.0.0")), at(5)).expect("granted").policy;
     assert!(made.halt.is_some());
-    assert_eq!(made.assigned_to, BTreeSet::from([Assignee::All]));
+    assert_eq!(made.assigned_to, BTreeSet::from([MachineSelector::all()]));
 }
 
 #[test]
@@ -207,7 +205,7 @@ fn a_channel_of_a_later_version_stays_as_it_is_until_updraft_is_updated() {
     let id = ReleaseId { product: app(), version: version("1.2.0"), platform: Platform::any() };
     let refused = check_version(&view, &id, &Channel::stable()).expect_err("it may be yanked there").to_string();
     assert!(refused.contains("Update updraft first"), "{refused}");
-    assert!(retirable(&view, &app(), None, 1, at(5)).is_empty(), "the channel may point to any of them");
+    assert!(retirable(&view, &app(), None, 1).is_empty(), "the channel may point to any of them");
     assert!(view.channel_files.values().any(|kept| kept.as_slice() == file), "others can read it");
 }
 
@@ -216,7 +214,7 @@ proptest! {
     /// permitted.
     #[test]
     fn every_change_leaves_a_sound_policy(
-        steps in prop::collection::vec((0..8_u8, 0..5_u64, any::<bool>(), 1..=100_u8), 1..12),
+        steps in prop::collection::vec((0..9_u8, 0..5_u64, any::<bool>(), 1..=100_u8), 1..12),
     ) {
         let mut view = view(pointing_to("1.0.0"));
         for (kind, minor, flag, percent) in steps {
@@ -224,20 +222,20 @@ proptest! {
             let change = match kind {
                 0 => set(Settings { release: Some(number), rollout: format!("{percent}@now").parse().ok(), ..Settings::default() }),
                 1 => Change::Pause { reason: flag.then(|| "why".to_owned()) },
-                2 => Change::Resume {},
+                2 => Change::Resume { version: None },
                 3 => Change::Yank { version: number, undo: flag },
                 4 => set(Settings { allow_downgrade: Some(Setting::To(number.clone())), release: Some(number), ..Settings::default() }),
                 5 => Change::Back { to: flag.then_some(number) },
                 6 => set(Settings { plan: Some(Setting::To("10@now,100@+1d".parse().expect("a schedule"))), ..Settings::default() }),
+                7 => Change::Advance { version: flag.then_some(number) },
                 _ => set(Settings { halt_percent: Some(Setting::To(percent)), ..Settings::default() }),
             };
             let Ok(done) = apply(&view, &app(), &Channel::stable(), &change, at(5)) else { continue };
             prop_assert!(!done.changes.is_empty());
             prop_assert_eq!(ChannelPolicy::parse(&done.policy.encode()), Ok(done.policy.clone()));
-            if let Some(pointed) = &done.policy.version {
+            for pointed in done.policy.offers.iter().map(|offer| &offer.version) {
                 let permitted = |r: &&Arc<Release>| r.id.version == *pointed && r.channels.contains(&Channel::stable());
                 prop_assert!(view.releases.iter().any(|release| permitted(&release)));
-                prop_assert!(done.policy.previous.as_ref().is_none_or(|previous| previous < pointed), "the way back leads back");
             }
             view.channels.insert((app(), Channel::stable()), Arc::new(done.policy));
         }

@@ -9,7 +9,7 @@ use updraft_engine::publish::push_rule::check_version;
 use updraft_protocol::names::{Channel, ReleaseId};
 use updraft_protocol::node_status::Labels;
 use updraft_protocol::release::Release;
-use updraft_protocol::rollout::{ChannelPolicy, RolloutSchedule};
+use updraft_protocol::rollout::{ChannelPolicy, Offer, PastOffer};
 
 use super::*;
 
@@ -45,11 +45,26 @@ impl ChannelSeed {
     }
 
     fn resume(&mut self, second: i64) -> Changed {
-        self.change(&Change::Resume {}, second).expect("granted")
+        self.change(&Change::Resume { version: None }, second).expect("granted")
     }
 
     fn roll_back(&mut self, to: Option<&str>, second: i64) -> Result<Changed, CommandRefusal> {
         self.change(&Change::Back { to: to.map(version) }, second)
+    }
+
+    /// Changes an offer as the results of machines would.
+    fn conclude(&mut self, number: &str, change: impl FnOnce(&mut Offer)) {
+        let mut policy = ChannelPolicy { has_reports: true, ..self.policy().clone() };
+        change(policy.offers.iter_mut().find(|offer| offer.version == version(number)).expect("it is offered"));
+        self.0.channels.insert((app(), Channel::stable()), Arc::new(policy));
+    }
+
+    fn pass(&mut self, number: &str) {
+        self.conclude(number, |offer| offer.passed_at = Some(offer.opened_at));
+    }
+
+    fn halt(&mut self, number: &str) {
+        self.conclude(number, |offer| offer.halt_reason = Some("it failed".to_owned()));
     }
 
     fn policy(&self) -> &ChannelPolicy {
@@ -71,8 +86,7 @@ fn in_lab() -> NodeFacts<'static> {
 fn every_release_follows_the_plan_of_the_channel_unless_it_has_stages_of_its_own() {
     let mut seed = ChannelSeed::new();
     seed.set(with_plan("ring=lab@now,100@+1d"), 0);
-    let done = seed.offer("1.1.0", None, 5);
-    assert_eq!(done.changes[1], "rollout: ring=lab@now,100@+1d, the plan of the channel");
+    seed.offer("1.1.0", None, 5);
     assert_eq!(decide(&seed.0, &in_lab(), at(5)).verdict, Verdict::Install);
     let waiting = decide(&seed.0, &NodeFacts::default(), at(5));
     assert_eq!(gate(&waiting, GateName::Rollout).opens_at, Some(at(5).plus_days(1)));
@@ -107,11 +121,9 @@ fn a_pause_stops_the_clock_of_the_stages() {
 #[test]
 fn a_release_that_comes_during_a_pause_begins_when_it_ends() {
     let monday = at(90 * HOUR_S);
-    for (rollout, opens_at) in [
-        ("ring=lab@now,100@+2h".to_owned(), at(52 * HOUR_S)),
-        // A time is moved only by what the pause still lasts.
-        (format!("ring=lab@now,100@{monday}"), at(100 * HOUR_S)),
-    ] {
+    for (rollout, opens_at) in
+        [("ring=lab@now,100@+2h".to_owned(), at(52 * HOUR_S)), (format!("ring=lab@now,100@{monday}"), monday)]
+    {
         let mut seed = ChannelSeed::new();
         seed.pause(0);
         seed.offer("1.1.0", None, 30 * HOUR_S);
@@ -125,20 +137,13 @@ fn a_release_that_comes_during_a_pause_begins_when_it_ends() {
 #[test]
 fn a_rollback_takes_all_machines_to_the_last_good_release_at_once() {
     let mut seed = ChannelSeed::new();
-    seed.set(with_plan("10@now,100@+1d"), 0);
+    seed.pass("1.0.0");
     seed.offer("1.1.0", None, 10);
-    let halt = |number| Change::Halt { version: version(number), reason: "it failed".to_owned() };
-    assert!(matches!(seed.change(&halt("1.0.0"), 20), Err(CommandRefusal::NothingToDo(_))), "the channel went on");
-    seed.change(&halt("1.1.0"), 20).expect("granted");
-    assert!(
-        matches!(seed.change(&halt("1.1.0"), 20), Err(CommandRefusal::NothingToDo(_))),
-        "the reason of the pause stays"
-    );
     seed.offer("1.2.0", None, 30);
-    seed.resume(40);
     let done = seed.roll_back(None, 50).expect("granted");
-    let changes = ["release: 1.2.0 -> 1.0.0", "1.2.0 is yanked"];
-    assert_eq!(done.changes[..2], changes, "1.1.0 was not good either");
+    assert_eq!(done.policy.newest_version(), Some(&version("1.0.0")), "1.1.0 worked nowhere");
+    assert_eq!(done.policy.recalled, [version("1.1.0"), version("1.2.0")].into());
+    assert!(!done.needs_confirmation);
 
     let (windows, _) = closed_windows();
     for installed in [Some("1.2.0"), Some("1.1.0"), None] {
@@ -148,13 +153,74 @@ fn a_rollback_takes_all_machines_to_the_last_good_release_at_once() {
     }
     let again = seed.roll_back(None, 60).expect_err("it does not go farther back by itself");
     assert!(matches!(&again, CommandRefusal::NothingToDo(text) if text.contains("--to")), "{again}");
+}
 
-    // A machine that was off meanwhile comes along with the next release, which is not urgent.
-    seed.offer("1.1.0", Some("100@now"), 70);
-    let still_bad = |windows| NodeFacts { installed: Some("1.2.0"), windows, ..NodeFacts::default() };
-    assert_eq!(decide(&seed.0, &still_bad(OwnWindows::default()), at(70)).verdict, Verdict::Install);
-    let closed = decide(&seed.0, &still_bad(windows), at(70));
-    assert_eq!(closed.blocked_by().map(|gate| gate.name), Some(GateName::Window));
+#[test]
+fn a_rollback_never_ends_a_halt_or_widens_a_rollout_and_asks_about_an_unproven_release() {
+    let mut seed = ChannelSeed::new();
+    seed.pass("1.0.0");
+    seed.offer("1.1.0", Some("ring=lab@now,100@+2h"), 10);
+    seed.pause(15);
+    assert!(matches!(seed.roll_back(Some("1.1.0"), 20), Err(CommandRefusal::NothingToDo(_))), "the pause would end");
+    seed.resume(20);
+    seed.offer("1.2.0", None, 20);
+
+    let mut halted = ChannelSeed(seed.0.clone());
+    halted.halt("1.1.0");
+    assert!(halted.roll_back(Some("1.1.0"), 30).is_err());
+    for (mut seed, fate) in [(halted, PastOffer::Halted), (ChannelSeed(seed.0.clone()), PastOffer::Incomplete)] {
+        seed.pass("1.2.0");
+        seed.pause(30);
+        assert_eq!(seed.policy().past, [(version("1.1.0"), fate)].into());
+        assert!(seed.roll_back(Some("1.1.0"), 40).is_err(), "{fate:?}");
+    }
+
+    assert!(seed.roll_back(Some("1.1.0"), 30).expect("granted").needs_confirmation);
+    let gets = |node| offered(&decide(&seed.0, &NodeFacts { installed: Some("1.2.0"), ..node }, at(30)));
+    assert_eq!([gets(in_lab()), gets(NodeFacts::default())], [Some("1.1.0".to_owned()), Some("1.0.0".to_owned())]);
+}
+
+#[test]
+fn a_rollback_puts_a_good_release_back_that_has_left_the_list() {
+    let mut seed = ChannelSeed::new();
+    for number in ["1.0.0", "1.1.0", "1.2.0"] {
+        let _ = seed.change(&Change::Set(Settings { release: Some(version(number)), ..Settings::default() }), 10);
+        seed.pass(number);
+    }
+    seed.pause(20);
+    assert_eq!(seed.policy().past, [(version("1.0.0"), PastOffer::Good)].into());
+    let done = seed.roll_back(Some("1.0.0"), 30).expect("granted");
+    assert!(!done.needs_confirmation && done.policy.is_good(&done.policy.offers[0], at(30)));
+}
+
+#[test]
+fn the_end_of_a_pause_forgives_no_failure_and_a_fix_needs_no_resume() {
+    let mut seed = ChannelSeed::new();
+    seed.offer("1.1.0", Some("ring=lab@now,100@+2h"), 10);
+    seed.pause(20);
+    seed.halt("1.1.0");
+    assert!(seed.resume(30).policy.is_halted(&version("1.1.0")));
+    assert!(seed.change(&Change::Advance { version: None }, 30).is_err());
+    seed.offer("1.2.0", None, 40);
+    assert_eq!(decide(&seed.0, &NodeFacts::default(), at(40)).verdict, Verdict::Install);
+    let older = Some(version("1.1.0"));
+    let resumed = seed.change(&Change::Resume { version: older.clone() }, 50).expect("granted").policy;
+    assert_eq!((&resumed.offers[1].halt_reason, resumed.offers[1].resumed_at), (&None, Some(at(50))));
+    assert_eq!(seed.change(&Change::Advance { version: older }, 60).expect("granted").policy.offers[1].open, 2);
+}
+
+#[test]
+fn the_list_keeps_a_good_release_for_each_platform() {
+    let mut releases: Vec<Release> =
+        ["1.0.0", "1.1.0", "1.2.0", "1.3.0"].map(|number| release(number, None, &["stable"])).into();
+    for release in &mut releases[1..] {
+        release.id.platform = "linux-x86_64".parse().expect("a platform");
+    }
+    let mut seed = ChannelSeed(view_of(releases, pointing_to("1.0.0")));
+    for number in ["1.1.0", "1.2.0", "1.3.0"] {
+        seed.offer(number, None, 10);
+    }
+    assert_eq!(seed.policy().offers.iter().map(|offer| offer.version.minor).collect::<Vec<_>>(), [0, 2, 3]);
 }
 
 #[test]
@@ -219,7 +285,7 @@ fn a_rollback_ends_a_pause_and_can_make_a_downgrade_urgent() {
     let mut seed = ChannelSeed::new();
     seed.offer("1.1.0", None, 10);
     seed.pause(20);
-    assert!(!seed.roll_back(None, 30).expect("granted").policy.paused);
+    assert_eq!(seed.roll_back(None, 30).expect("granted").policy.pause, None);
 
     let mut seed = ChannelSeed::new();
     seed.offer("1.1.0", None, 10);
@@ -229,9 +295,8 @@ fn a_rollback_ends_a_pause_and_can_make_a_downgrade_urgent() {
         ..Settings::default()
     };
     seed.set(older, 20);
-    is_refused(seed.roll_back(None, 30), "no good release before it is known");
-    let urgent = seed.roll_back(Some("1.0.0"), 30).expect("granted").policy;
-    assert!(urgent.is_urgent && urgent.yanked.is_empty());
+    is_refused(seed.roll_back(None, 30), "no release before it is known");
+    assert_eq!(seed.roll_back(Some("1.0.0"), 30).expect("granted").policy.recalled, [version("1.1.0")].into());
     assert!(matches!(seed.roll_back(Some("1.0.0"), 40), Err(CommandRefusal::NothingToDo(_))));
 }
 
@@ -242,21 +307,16 @@ fn a_release_that_no_machine_could_install_is_no_rollback_target() {
     seed.offer("1.1.0", None, 20);
     seed.offer("1.2.0", None, 30);
     seed.resume(40);
-    assert_eq!(seed.roll_back(None, 50).expect("granted").policy.version, Some(version("1.0.0")));
+    assert_eq!(seed.roll_back(None, 50).expect("granted").policy.newest_version(), Some(&version("1.0.0")));
 }
 
 #[test]
-fn a_release_that_few_machines_could_install_is_the_rollback_target_only_if_there_is_no_other() {
+fn a_release_that_few_machines_could_install_is_no_rollback_target() {
     let few = "10@now,100@+1d";
     let mut seed = ChannelSeed::new();
     seed.offer("1.1.0", Some(few), 10);
     seed.offer("1.2.0", None, 20);
-    assert_eq!(seed.roll_back(None, 30).expect("granted").policy.version, Some(version("1.0.0")));
-
-    let rollout = few.parse::<RolloutSchedule>().expect("a schedule").resolve(at(0)).expect("in order");
-    let mut seed = ChannelSeed(view(ChannelPolicy { rollout, ..pointing_to("1.0.0") }));
-    seed.offer("1.1.0", None, 10);
-    assert_eq!(seed.roll_back(None, 20).expect("granted").policy.version, Some(version("1.0.0")));
+    assert_eq!(seed.roll_back(None, 30).expect("granted").policy.newest_version(), Some(&version("1.0.0")));
 }
 
 #[test]
@@ -265,7 +325,7 @@ fn an_invalid_rollback_is_refused_with_a_hint() {
     let nowhere = refused(&mut ChannelSeed::new(), None);
     assert!(nowhere.contains("channel rollback app:stable --to VERSION"), "{nowhere}");
     let forward = refused(&mut ChannelSeed::new(), Some("1.2.0"));
-    assert!(forward.contains("channel set --release 1.2.0"), "{forward}");
+    assert!(forward.contains("--release 1.2.0"), "{forward}");
 
     let mut seed = ChannelSeed::new();
     seed.offer("1.1.0", None, 10);
@@ -276,7 +336,7 @@ fn an_invalid_rollback_is_refused_with_a_hint() {
     let mut seed = ChannelSeed::new();
     seed.offer("1.1.0", None, 10);
     seed.change(&Change::Yank { version: version("1.0.0"), undo: false }, 15).expect("granted");
-    is_refused(seed.roll_back(None, 20), "no good release before it is known");
+    is_refused(seed.roll_back(None, 20), "no release before it is known");
     is_refused(seed.roll_back(Some("1.0.0"), 20), "1.0.0 was yanked");
 }
 
@@ -292,7 +352,7 @@ fn machines_without_a_build_of_the_last_good_release_are_named() {
     let mut seed = ChannelSeed(view_of(releases, pointing_to("1.0.0")));
     seed.offer("1.1.0", None, 10);
     let done = seed.roll_back(None, 20).expect("granted");
-    assert!(done.warnings[0].contains("no build for linux-aarch64; machines there keep 1.1.0"), "{:?}", done.warnings);
+    assert!(done.warnings[0].contains("no build for linux-aarch64; keep 1.1.0"), "{:?}", done.warnings);
 }
 
 /// Whether a build for another platform may be published.
@@ -314,6 +374,7 @@ fn a_late_build_takes_no_machine_to_a_version_that_the_channel_left() {
         assert_eq!(may_publish(&seed, number), expected, "{number}");
     }
     assert!(may_publish(&seed, "1.3.0"), "its first build was for another channel");
+    seed.change(&Change::Yank { version: version("1.1.0"), undo: true }, 40).expect("granted");
     seed.offer("1.1.0", None, 40);
     assert!(may_publish(&seed, "1.1.0"), "somebody went there again");
 }

@@ -46,7 +46,7 @@ fn tried(number: u64, outcome: InstallOutcome) -> NodeStatus {
 
 fn follows(last: Option<InstallReport>) -> NodeStatus {
     let runs = last.as_ref().filter(|last| last.outcome == InstallOutcome::Installed).map(|last| last.version.clone());
-    let products = [((app(), Channel::stable()), ProductRecord { runs, last })].into();
+    let products = [((app(), Channel::stable()), ProductRecord { runs, last, ..ProductRecord::default() })].into();
     NodeStatus { products, ..NodeStatus::default() }
 }
 
@@ -80,6 +80,7 @@ fn on_probation(attempts: u32) -> Recovered {
         remaining_ms: Some(5_000),
         reason: None,
         last: None,
+        results: Vec::new(),
         outcome: None,
     };
     Recovered {

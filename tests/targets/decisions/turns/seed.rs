@@ -8,7 +8,7 @@ use updraft_protocol::names::Channel;
 use updraft_protocol::node_status::{NodeStatus, ProductRecord};
 use updraft_protocol::outcome::{InstallOutcome, InstallReport};
 use updraft_protocol::peer::PeerId;
-use updraft_protocol::rollout::{ChannelPolicy, HaltThreshold};
+use updraft_protocol::rollout::{ChannelPause, ChannelPolicy, HaltThreshold};
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::transfer::{ControlMessage, Hello};
 use updraft_simulation::disk::config;
@@ -25,9 +25,17 @@ fn status(n: u8, last: Option<InstallReport>) -> ControlMessage {
     ControlMessage::Status(Box::new(NodeStatus {
         name: format!("web-{n}").parse().ok(),
         labels: labels("group=web"),
-        products: [((product(), Channel::stable()), ProductRecord { runs: None, last })].into(),
+        products: [(
+            (product(), Channel::stable()),
+            ProductRecord { runs: Some(Version::new(1, 0, 0)), last, ..ProductRecord::default() },
+        )]
+        .into(),
         ..NodeStatus::default()
     }))
+}
+
+fn open() -> ChannelPolicy {
+    updraft_simulation::repository::offering(Version::new(1, 1, 0))
 }
 
 /// A seed with 1.1.0, and machines of the group `web` that install one at a time.
@@ -44,9 +52,8 @@ impl TurnSeed {
         let wall = UtcTime::from_unix(1_800_000_000);
         let mut repository = TestRepository::new(wall);
         repository.publish("1.1.0", b"1.1.0", wall);
-        let version = Some("1.1.0".parse().expect("a version"));
         let turns = vec!["group=web:1".parse().expect("a group")];
-        repository.set_channel(&ChannelPolicy { version, turns, ..policy }, wall);
+        repository.set_channel(&ChannelPolicy { turns, ..policy }, wall);
         repository.sign(wall);
         Self::start(repository, SavedState::default())
     }
@@ -139,7 +146,7 @@ fn responses(effects: Vec<Effect>, n: u8) -> Vec<(bool, String)> {
 
 #[test]
 fn a_seed_that_starts_again_knows_whose_turn_it_is() {
-    let mut seed = TurnSeed::new(ChannelPolicy::default());
+    let mut seed = TurnSeed::new(open());
     assert_eq!(seed.request(1), Ok(()));
     let reason = seed.request(2).expect_err("one at a time");
     assert!(reason.contains("group=web install 1 at a time, and it is the turn of web-1 (app 1.1.0"), "{reason}");
@@ -153,7 +160,7 @@ fn a_seed_that_starts_again_knows_whose_turn_it_is() {
 
 #[test]
 fn a_machine_that_has_begun_is_counted_and_not_refused() {
-    let mut seed = TurnSeed::new(ChannelPolicy::default());
+    let mut seed = TurnSeed::new(open());
     assert_eq!((seed.request(1), seed.request_as(2, true)), (Ok(()), Ok(())));
     seed.release(1);
     assert!(seed.request(3).is_err());
@@ -164,7 +171,7 @@ fn a_machine_that_has_begun_is_counted_and_not_refused() {
 #[test]
 fn after_a_failure_the_others_wait_as_the_limit_of_the_channel_says() {
     let halt = HaltThreshold { failures_percent: 20, min_reports: 5, silence_s: None };
-    let mut strict = TurnSeed::new(ChannelPolicy { halt: Some(halt), ..ChannelPolicy::default() });
+    let mut strict = TurnSeed::new(ChannelPolicy { halt: Some(halt), ..open() });
     assert_eq!(strict.request(1), Ok(()));
     strict.end(1, 1, InstallOutcome::Failed);
     let reason = strict.request(2).expect_err("it failed");
@@ -173,7 +180,7 @@ fn after_a_failure_the_others_wait_as_the_limit_of_the_channel_says() {
     strict.end(1, 2, InstallOutcome::Installed);
     assert_eq!(strict.request(2), Ok(()));
 
-    let mut lax = TurnSeed::new(ChannelPolicy::default());
+    let mut lax = TurnSeed::new(open());
     assert_eq!(lax.request(1), Ok(()));
     lax.end(1, 1, InstallOutcome::Failed);
     assert_eq!(lax.request(2), Ok(()));
@@ -182,8 +189,9 @@ fn after_a_failure_the_others_wait_as_the_limit_of_the_channel_says() {
 #[test]
 fn after_a_resume_a_machine_that_fails_counts_beside_those_on_which_the_release_works() {
     let halt = Some(HaltThreshold { failures_percent: 60, min_reports: 5, silence_s: None });
-    let resumed_at = Some(UtcTime::from_unix(1_800_000_040));
-    let mut seed = TurnSeed::new(ChannelPolicy { halt, resumed_at, ..ChannelPolicy::default() });
+    let mut policy = ChannelPolicy { halt, ..open() };
+    policy.offers[0].resumed_at = Some(UtcTime::from_unix(1_800_000_040));
+    let mut seed = TurnSeed::new(policy);
     for (n, outcome) in [(1, InstallOutcome::Installed), (2, InstallOutcome::Failed)] {
         assert_eq!(seed.request(n), Ok(()));
         seed.end(n, 1, outcome);
@@ -193,12 +201,20 @@ fn after_a_resume_a_machine_that_fails_counts_beside_those_on_which_the_release_
 }
 
 #[test]
-fn while_the_channel_is_paused_only_new_machines_get_a_turn_for_the_last_good_release() {
-    let previous: Option<Version> = "1.0.0".parse().ok();
-    let mut seed =
-        TurnSeed::new(ChannelPolicy { paused: true, previous: previous.clone(), ..ChannelPolicy::default() });
-    assert_eq!(seed.request(1), Err("app:stable is paused".to_owned()));
-    let version = previous.expect("a version");
-    let ask = ControlMessage::AskTurn { product: product(), channel: Channel::stable(), version, has_begun: false };
-    assert_eq!(seed.exchange(1, ask), (true, String::new()));
+fn no_turn_is_granted_for_an_update_while_the_channel_is_paused() {
+    let pause = Some(ChannelPause { since: UtcTime::EPOCH, reason: None });
+    assert!(TurnSeed::new(ChannelPolicy { pause, ..open() }).request(1).is_err());
+}
+
+#[test]
+fn a_machine_that_vanished_in_its_turn_blocks_an_update_and_no_rollback() {
+    for is_recalled in [false, true] {
+        let recalled: std::collections::BTreeSet<Version> =
+            is_recalled.then(|| Version::new(1, 0, 0)).into_iter().collect();
+        let mut seed = TurnSeed::new(ChannelPolicy { yanked: recalled.clone(), recalled, ..open() });
+        assert_eq!(seed.request(1), Ok(()));
+        assert!(seed.request(2).is_err(), "a rollback keeps to the turns");
+        seed.receive(SwarmInput::Disconnected { peer: peer(1), reason: String::new() });
+        assert_eq!(seed.request(2).is_ok(), is_recalled);
+    }
 }

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use semver::Version;
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::node_status::Labels;
-use updraft_protocol::rollout::Assignee;
+use updraft_protocol::rollout::MachineSelector;
 use updraft_protocol::tuf::{Freshness, RoleName};
 
 use crate::engine::Engine;
@@ -70,9 +70,9 @@ fn assigned(view: &CatalogView, labels: &Labels) -> BTreeMap<Product, Channel> {
     let stable = Channel::stable();
     let mut found: BTreeMap<&Product, (bool, bool, &Channel)> = BTreeMap::new();
     for ((product, channel), policy) in &view.channels {
-        // Labels come first.
-        let Some(assignee) = policy.assigned_to.iter().find(|assignee| assignee.includes(labels)) else { continue };
-        let rank = (*assignee == Assignee::All, *channel == stable, channel);
+        let matching = policy.assigned_to.iter().filter(|selector| selector.includes(labels));
+        let Some(is_for_all) = matching.map(MachineSelector::is_all).min() else { continue };
+        let rank = (is_for_all, *channel == stable, channel);
         let best = found.entry(product).or_insert(rank);
         *best = rank.min(*best);
     }

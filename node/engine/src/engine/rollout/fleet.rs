@@ -1,7 +1,6 @@
 //! The machines of a repository, as this node knows them: a seed knows all of them, and a peer knows only itself.
 //!
-//! A seed stores and counts the machines' reports, and alerts its operator to missing machines and failing releases. It
-//! halts a channel if too many installs fail.
+//! A seed stores and counts the machines' reports, and alerts its operator to missing machines and failing releases.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,7 +8,7 @@ use std::sync::Arc;
 use semver::Version;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::members::Standing;
-use updraft_protocol::names::{Channel, Product};
+use updraft_protocol::names::Product;
 use updraft_protocol::node_status::NodeStatus;
 use updraft_protocol::outcome::{InstallOutcome, InstallReport};
 use updraft_protocol::peer::PeerId;
@@ -19,9 +18,7 @@ use updraft_protocol::units::duration_text;
 
 use super::node_status::CHECK_IN_INTERVAL_S;
 use crate::engine::Engine;
-use crate::engine::trust::signing::SigningReadiness;
 use crate::fleet::counters::FleetCounters;
-use crate::fleet::halt::{self, InstallTally};
 use crate::fleet::listener_uptime::ListenerUptime;
 use crate::fleet::machine_status::MachinePresence;
 use crate::fleet::registry::{NodeRegistry, ReportedAttempt};
@@ -34,9 +31,6 @@ const REPORT_RATE: TokenRate = TokenRate { per_second: 1, burst: 96 };
 const SCAN_INTERVAL_MS: u64 = 2_000;
 /// Maximum number of node records that are written to disk in one batch.
 const WRITE_BATCH_NODES: usize = 512;
-/// Initial backoff before a failed halt is retried. It doubles each time, so that a locked key does not fill the log.
-const HALT_BACKOFF_MS: u64 = 60_000;
-const MAX_HALT_BACKOFF_MS: u64 = 6 * 3_600_000;
 /// Time that machines have to reconnect after the seed was suspended.
 const RECONNECT_GRACE_S: i64 = 3_600;
 /// Maximum number of machines that one alarm lists by name.
@@ -50,9 +44,6 @@ pub(crate) struct FleetTracker {
     /// The rate limiter for each connected machine's status reports and turn requests.
     pub(crate) rates: BTreeMap<PeerId, TokenBucket>,
     scan_at_ms: u64,
-    /// Channels whose halt was requested but is not in effect yet. Each maps to the time of the next retry and the next
-    /// backoff, in milliseconds.
-    pending_halts: BTreeMap<(Product, Channel), (u64, u64)>,
     /// Releases that have failed on some machine since this node started. Each has already raised its one alarm.
     failed: BTreeSet<(Product, Version)>,
     /// Number of machines that have begun to install each artifact since the start.
@@ -74,11 +65,6 @@ impl Engine {
     /// The fleet counters, as of the last [`Engine::count_machines`].
     pub fn fleet_counters(&self) -> &FleetCounters {
         &self.fleet.counters
-    }
-
-    /// The install results that machines reported for the current release of the channel `followed`.
-    pub fn install_tally(&self, followed: &(Product, Channel)) -> InstallTally {
-        self.fleet.counters.tally(followed)
     }
 
     /// For each artifact, the number of machines that have begun to install it since this node started. Each such
@@ -153,8 +139,10 @@ impl Engine {
 
     /// Records the status of the machine `peer`, which may be this node itself.
     pub(crate) fn record_status(&mut self, peer: &PeerId, status: NodeStatus, now: Now) {
+        let view = self.catalog.view().cloned();
+        let policy_of = |followed: &_| view.as_ref()?.channels.get(followed).map(AsRef::as_ref);
         for ReportedAttempt { product, attempt, is_new_artifact } in
-            self.fleet.registry.apply_status(peer, status, now.wall)
+            self.fleet.registry.apply_status(peer, status, policy_of, now.wall)
         {
             let is_attempted = |release: &Arc<Release>| {
                 release.artifact == attempt.artifact
@@ -210,7 +198,7 @@ impl Engine {
             self.check_missing(now);
             let changes = self.fleet.registry.take_changes(WRITE_BATCH_NODES);
             self.save_nodes(changes);
-            self.halt_failing(now);
+            self.drive_rollouts(now);
         }
     }
 
@@ -265,28 +253,6 @@ impl Engine {
     fn save_nodes(&mut self, (kept, forgotten): (Vec<(PeerId, NodeRecord)>, Vec<PeerId>)) {
         if !kept.is_empty() || !forgotten.is_empty() {
             self.push(StoreEffect::SaveNodes { kept, forgotten });
-        }
-    }
-
-    fn halt_failing(&mut self, now: Now) {
-        let Some(view) = self.catalog.view().cloned() else { return };
-        if self.signing(now) != SigningReadiness::Ready {
-            return;
-        }
-        for (key, policy) in &view.channels {
-            let tally = self.install_tally(key);
-            let (Some(reason), Some(version)) = (halt::evaluate(policy, &tally), &policy.version) else {
-                self.fleet.pending_halts.remove(key);
-                continue;
-            };
-            let (at_ms, backoff_ms) = self.fleet.pending_halts.get(key).copied().unwrap_or((0, HALT_BACKOFF_MS));
-            if now.mono_ms < at_ms {
-                continue;
-            }
-            let next = (now.mono_ms + backoff_ms, (2 * backoff_ms).min(MAX_HALT_BACKOFF_MS));
-            self.fleet.pending_halts.insert(key.clone(), next);
-            let ((product, channel), version) = (key.clone(), version.clone());
-            self.push(Effect::Halt { product, channel, version, reason });
         }
     }
 }

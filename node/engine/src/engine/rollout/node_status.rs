@@ -93,9 +93,12 @@ impl Engine {
         let closed: Vec<ClosedGate> =
             installs().filter_map(|install| self.closed_gate(install)).chain(errors).take(MAX_CLOSED_GATES).collect();
         let mut products: BTreeMap<(Product, Channel), ProductRecord> = installs()
-            .map(|Subscription { spec, installed, last, .. }| {
+            .map(|Subscription { spec, installed, last, results, .. }| {
                 let runs = installed.as_ref().map(|installed| installed.version.clone());
-                ((spec.product.clone(), spec.channel.clone()), ProductRecord { runs, last: last.clone() })
+                (
+                    (spec.product.clone(), spec.channel.clone()),
+                    ProductRecord { runs, last: last.clone(), results: results.clone(), is_for_devices: false },
+                )
             })
             .collect();
         for (followed, record) in self.devices.products() {
@@ -108,7 +111,14 @@ impl Engine {
         let settings = &self.config.settings;
         let agent = self.config.agent.parse().ok();
         let products = products.into_iter().take(MAX_REPORTED_PRODUCTS).collect();
-        NodeStatus { name: settings.name.clone(), labels: settings.labels.clone(), agent, closed, products }
+        NodeStatus {
+            name: settings.name.clone(),
+            labels: settings.labels.clone(),
+            agent,
+            platform: Some(self.config.platform.clone()),
+            closed,
+            products,
+        }
     }
 
     /// The closed gate that keeps a subscription from installing the offered release; `None` if that release is
@@ -134,7 +144,11 @@ impl Engine {
     /// Builds the record that a seed would keep of this node, and adds the products that this node mirrors.
     pub fn own_record(&self, now: Now) -> NodeRecord {
         let mut status = self.node_status();
-        for last in status.products.values_mut().map(|record| &mut record.last) {
+        for ProductRecord { last, results, .. } in status.products.values_mut() {
+            for result in results {
+                let report = last.as_ref().filter(|last| last.number == result.number && last.outcome.is_failure());
+                (result.at, result.reason) = (Some(now.wall), report.map(|last| last.text.as_str().into()));
+            }
             // Only a seed records the time of an install.
             let not_installed = last.take().filter(|last| last.outcome != InstallOutcome::Installed);
             *last = not_installed.map(|last| InstallReport { at: now.wall, ..last });
@@ -230,7 +244,10 @@ impl Engine {
             return;
         }
         for peer in seeds {
-            self.push(SwarmEffect::Control { peer, message: ControlMessage::Status(Box::new(status.clone())) });
+            self.push(SwarmEffect::Control {
+                peer,
+                message: ControlMessage::Status(Box::new(status.clone().within_frame())),
+            });
         }
         self.status.sent = Some(status);
         self.status.seek_at_ms = None;

@@ -15,15 +15,15 @@ use semver::Version;
 use updraft_protocol::members::Standing;
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::node_status::{Label, Labels};
-use updraft_protocol::outcome::{InstallOutcome, truncate_message};
+use updraft_protocol::outcome::truncate_message;
 use updraft_protocol::peer::PeerId;
-use updraft_protocol::rollout::{ChannelPolicy, HaltThreshold, RollingGroup as Group};
+use updraft_protocol::rollout::{HaltThreshold, Offer, RollingGroup as Group};
 use updraft_protocol::transfer::ControlMessage;
 use updraft_protocol::units::duration_text;
 
 use crate::engine::Engine;
 use crate::fleet::counters::ChannelKey;
-use crate::fleet::halt::is_forgiven;
+use crate::fleet::tally::{is_forgiven, result_of};
 use crate::io::{CommandRefusal, EventKind, NodeRecord, Now, StoreEffect, SwarmEffect, TurnRecord};
 use crate::metadata::catalog::CatalogView;
 
@@ -84,12 +84,10 @@ impl TurnState {
     }
 }
 
-/// The outcome of a machine's last install of `version`. `None` if the machine has not tried it since the channel began
-/// to offer it, or if the channel was resumed after the install failed.
-fn outcome(node: &NodeRecord, key: &ChannelKey, version: &Version, policy: &ChannelPolicy) -> Option<InstallOutcome> {
-    let last = node.product(key)?.last.as_ref()?;
-    let counts = last.version == *version && Some(last.at) >= policy.since && !is_forgiven(policy, last);
-    counts.then_some(last.outcome)
+/// Whether `offer` has failed on a machine; `None` if it has no result that counts.
+fn has_failed(node: &NodeRecord, followed: &ChannelKey, offer: &Offer) -> Option<bool> {
+    let result = result_of(node.product(followed)?, offer)?;
+    (!result.has_failed || !is_forgiven(offer, result.at)).then_some(result.has_failed)
 }
 
 /// The rolling update groups that a machine with `labels` belongs to.
@@ -272,19 +270,24 @@ impl Engine {
             return Err("the seed does not know the group of this machine yet".to_owned());
         };
         let policy = view.channels.get(followed);
-        // A new machine may begin with the last good release.
-        if policy.is_some_and(|policy| policy.paused && policy.previous.as_ref() != Some(version)) {
-            return Err(format!("{}:{} is paused", followed.0, followed.1));
+        let offer = policy.and_then(|policy| policy.offer(version));
+        let (node, name) = (self.fleet().get(peer), format!("{}:{}", followed.0, followed.1));
+        let runs = node.and_then(|node| node.product(followed)).map(|record| record.runs.as_ref());
+        if runs == Some(None) {
+            // A first install disturbs nothing. Only machines with 0.1.0 request a turn for it.
+            return Ok(());
+        }
+        let is_recalled = policy.zip(runs.flatten()).is_some_and(|(policy, runs)| policy.recalled.contains(runs));
+        if policy.is_some_and(|policy| policy.pause.is_some()) && !is_recalled {
+            return Err(format!("{name} is paused"));
         }
         // The release may not have been the cause, so a machine on which it failed may retry.
-        let has_failed = policy.is_some_and(|policy| {
-            let outcome = self.fleet().get(peer).and_then(|node| outcome(node, followed, version, policy));
-            outcome.is_some_and(InstallOutcome::is_failure)
-        });
+        let is_retry = node.zip(offer).is_some_and(|(node, offer)| has_failed(node, followed, offer) == Some(true));
+        let halt = policy.and_then(|policy| policy.halt).filter(|_| !is_retry && !is_recalled);
         for group in groups(&view, &labels) {
-            self.check_capacity(group)?;
-            if let Some(policy) = policy.filter(|_| !has_failed) {
-                self.check_failures(group, followed, version, policy, now)?;
+            self.check_capacity(group, is_recalled)?;
+            if let Some((offer, halt)) = offer.zip(halt) {
+                self.check_failures(group, followed, offer, halt, now)?;
             }
         }
         Ok(())
@@ -298,16 +301,17 @@ impl Engine {
     }
 
     /// Succeeds if fewer machines of a rolling update group hold a turn than its max unavailable, so that one more may
-    /// install.
-    fn check_capacity(&self, group: &Group) -> Result<(), String> {
+    /// install. A rollback does not wait for a disconnected machine, which may have been terminated.
+    fn check_capacity(&self, group: &Group, is_rollback: bool) -> Result<(), String> {
+        let is_connected = |peer: &PeerId| *peer == self.config.me || self.peers.is_ready(peer);
         let is_in_group = |(peer, turn): &(&PeerId, &TurnRecord)| {
-            group.covers(&turn.labels) || self.labels_of(peer).is_some_and(|labels| group.covers(labels))
+            (!is_rollback || is_connected(peer))
+                && (group.covers(&turn.labels) || self.labels_of(peer).is_some_and(|labels| group.covers(labels)))
         };
         let granted: Vec<(&PeerId, &TurnRecord)> = self.turns.granted.iter().filter(is_in_group).collect();
         if (granted.len() as u64) < u64::from(group.at_once) {
             return Ok(());
         }
-        let is_connected = |peer: &PeerId| *peer == self.config.me || self.peers.is_ready(peer);
         // Prefer to name a disconnected machine, because it needs an operator.
         let Some((peer, turn)) = granted.iter().min_by_key(|(peer, _)| is_connected(peer)) else { return Ok(()) };
         let more = if granted.len() > 1 { format!(" and {} more", granted.len() - 1) } else { String::new() };
@@ -334,22 +338,18 @@ impl Engine {
         &mut self,
         group: &Group,
         followed: &(Product, Channel),
-        version: &Version,
-        policy: &ChannelPolicy,
+        offer: &Offer,
+        halt: HaltThreshold,
         now: Now,
     ) -> Result<(), String> {
-        let Some(halt) = policy.halt.map(|halt| HaltThreshold { min_reports: 1, ..halt }) else { return Ok(()) };
-        let (product, channel) = followed;
+        let (halt, (product, channel), version) = (HaltThreshold { min_reports: 1, ..halt }, followed, &offer.version);
         let key = (group.key.clone(), group.value.clone(), product.clone(), channel.clone(), version.clone());
         self.turns.results.retain(|_, (until_ms, _)| now.mono_ms < *until_ms);
         let known = self.turns.results.get(&key).map(|(_, counts)| *counts);
         let [failed, ended] = known.unwrap_or_else(|| {
             let nodes = self.fleet().values().filter(|node| group.covers(&node.status.labels));
-            let outcomes = nodes.filter_map(|node| outcome(node, followed, version, policy));
-            outcomes.fold([0, 0], |[failed, ended], outcome| {
-                let has_failed = outcome.is_failure();
-                [failed + u64::from(has_failed), ended + u64::from(has_failed || outcome == InstallOutcome::Installed)]
-            })
+            let results = nodes.filter_map(|node| has_failed(node, followed, offer));
+            results.fold([0, 0], |[failed, ended], has_failed| [failed + u64::from(has_failed), ended + 1])
         });
         if known.is_none() {
             self.turns.results.insert(key, (now.mono_ms + RESULTS_TTL_MS, [failed, ended]));
@@ -358,7 +358,7 @@ impl Engine {
             return Ok(());
         }
         Err(format!(
-            "halted: {product} {version} failed on {failed} of {ended} machines with {}={}; publish a fix, or if only a machine is at fault, run `updraft channel pause {product}:{channel}` and then `resume`",
+            "halted: {product} {version} failed on {failed} of {ended} machines with {}={}; publish a fix, or if only a machine is at fault, run `updraft channel resume {product}:{channel} {version}`",
             group.key, group.value
         ))
     }

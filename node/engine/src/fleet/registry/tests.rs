@@ -29,10 +29,11 @@ fn attempt(number: u64, minor: u64, outcome: InstallOutcome) -> InstallReport {
 
 /// Reports the last install of `app` for a node.
 fn report(registry: &mut NodeRegistry, number: u32, last: Option<InstallReport>, now: UtcTime) -> Vec<ReportedAttempt> {
-    let record = ProductRecord { runs: Some(Version::new(1, 0, 0)), last };
+    let record = ProductRecord { runs: Some(Version::new(1, 0, 0)), last, ..ProductRecord::default() };
     registry.apply_status(
         &peer(number),
         NodeStatus { products: [(app(), record)].into(), ..NodeStatus::default() },
+        |_| None,
         now,
     )
 }
@@ -62,7 +63,12 @@ fn a_node_has_the_products_that_it_reports_and_no_others() {
     registry.mark_seen(&peer(1), at(0));
     report(&mut registry, 1, None, at(0));
     assert_eq!(registry.nodes[&peer(1)].products.len(), 1);
-    registry.apply_status(&peer(1), NodeStatus { name: "kiosk-4".parse().ok(), ..NodeStatus::default() }, at(0));
+    registry.apply_status(
+        &peer(1),
+        NodeStatus { name: "kiosk-4".parse().ok(), ..NodeStatus::default() },
+        |_| None,
+        at(0),
+    );
     let node = &registry.nodes[&peer(1)];
     assert!(node.products.is_empty() && node.status.name.is_some());
 }
@@ -184,11 +190,11 @@ fn machines_leave_a_day_after_their_membership_ended_by_itself() {
 }
 
 #[test]
-fn a_build_machine_gets_no_vote_and_never_counts_as_missing() {
+fn a_short_lived_member_votes_and_never_counts_as_missing() {
     let mut registry = NodeRegistry::default();
     registry.enrol(&peer(1), build_machine(), at(0));
     follows(&mut registry, 1, at(0));
-    assert_eq!(registry.nodes[&peer(1)].may_vote_since, None);
+    assert_eq!(registry.nodes[&peer(1)].may_vote_since, Some(at(0)));
     assert_eq!(registry.take_missing(60, at(60)), []);
 }
 

@@ -53,7 +53,7 @@ pub(super) fn machine_gates(decision: &mut Decision, facts: &Facts<'_>, step: &S
 
 /// Whether the channel goes back, and this machine with it. One that is still older than the last good release has time.
 pub(super) fn goes_back(policy: &ChannelPolicy, facts: &Facts<'_>, step: &Step<'_>) -> bool {
-    policy.is_urgent && facts.installed.is_none_or(|installed| *installed > step.target.id.version)
+    facts.installed.is_some_and(|installed| policy.recalled.contains(installed) && *installed > step.target.id.version)
 }
 
 /// Who was asked. These gates close only once a release is unpacked: before that, nobody is.

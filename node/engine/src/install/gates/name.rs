@@ -1,5 +1,6 @@
 //! The gates by name, and who can open each.
 
+use serde::de::value::{Error, StrDeserializer};
 use serde::{Deserialize, Serialize};
 use updraft_protocol::time::UtcTime;
 
@@ -19,6 +20,8 @@ pub enum GateName {
     MinFrom,
     /// The channel is not paused.
     Pause,
+    /// The seed has not halted the offer.
+    Halt,
     /// The release was not yanked.
     Yank,
     /// The wall clock can be believed.
@@ -45,7 +48,7 @@ pub enum GateName {
 
 impl GateName {
     /// Every gate, in the order in which they are looked at.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 18] = [
         Self::Channel,
         Self::Platform,
         Self::Version,
@@ -55,6 +58,7 @@ impl GateName {
         Self::Quarantine,
         Self::Hold,
         Self::Machine,
+        Self::Halt,
         Self::Pause,
         Self::Clock,
         Self::Rollout,
@@ -64,6 +68,11 @@ impl GateName {
         Self::Consent,
         Self::Turn,
     ];
+
+    /// The gate with this name in JSON; `None` for one of a later version of Updraft.
+    pub fn parse(name: &str) -> Option<Self> {
+        Self::deserialize(StrDeserializer::<Error>::new(name)).ok()
+    }
 
     /// Who can open it while it is closed. `opens_at`: when it opens, if that is known.
     pub fn opened_by(self, opens_at: Option<UtcTime>) -> OpenedBy {

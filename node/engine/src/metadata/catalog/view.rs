@@ -6,7 +6,7 @@ use std::sync::Arc;
 use semver::Version;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::head::{EvidenceSummary, Head, InlineFile};
-use updraft_protocol::names::{Channel, Platform, Product};
+use updraft_protocol::names::{Channel, Platform, Product, ReleaseId};
 use updraft_protocol::patch::Patch;
 use updraft_protocol::release::{ManifestRef, Release};
 use updraft_protocol::rollout::ChannelPolicy;
@@ -143,10 +143,17 @@ impl CatalogView {
         }
     }
 
-    /// Whether any channel points to `release`.
-    pub(crate) fn offers(&self, release: &Release) -> bool {
+    /// The versions that a product lists, including those whose release was altered.
+    pub(crate) fn listed_versions(&self, product: &Product) -> BTreeSet<Version> {
+        let altered = self.altered.iter().filter_map(|path| ReleaseId::from_path(path).ok()).map(|(id, _)| id);
+        let altered = altered.filter(|id| id.product == *product).map(|id| id.version);
+        self.releases_of(product).iter().map(|release| release.id.version.clone()).chain(altered).collect()
+    }
+
+    /// Whether `release` is the newest offer of any channel.
+    pub fn offers(&self, release: &Release) -> bool {
         let mut channels = self.channels_of(&release.id.product);
-        channels.any(|(_, policy)| policy.version.as_ref() == Some(&release.id.version))
+        channels.any(|(_, policy)| policy.newest_version() == Some(&release.id.version))
     }
 
     /// The build of `version` of `product` that runs on `platform`. A build for exactly that platform is preferred over

@@ -1,29 +1,24 @@
-//! Which machines install the product because the seed says so.
+//! Assignments: the machines that install a product although their own settings do not name it.
 
 use std::collections::BTreeSet;
 
 use updraft_protocol::names::{Channel, Product};
-use updraft_protocol::rollout::Assignee;
+use updraft_protocol::rollout::MachineSelector;
 
-use super::Next;
+use super::{PolicyEditor, comma_list};
 use crate::io::CommandRefusal;
 
 /// The product whose releases are Updraft itself.
 pub const ITSELF: &str = "updraft";
 
-/// To whom a product is assigned when its channel is made. Updraft itself is for all machines.
-pub(super) fn assigned_at_first(product: &Product, channel: &Channel) -> BTreeSet<Assignee> {
+/// The assignment of a new channel. Updraft itself is for all machines.
+pub(super) fn default_assignment(product: &Product, channel: &Channel) -> BTreeSet<MachineSelector> {
     let is_itself = product.as_str() == ITSELF && *channel == Channel::stable();
-    is_itself.then_some(Assignee::All).into_iter().collect()
+    is_itself.then(MachineSelector::all).into_iter().collect()
 }
 
-pub(super) fn list(all: impl IntoIterator<Item = impl ToString>) -> String {
-    let all: Vec<String> = all.into_iter().map(|one| one.to_string()).collect();
-    if all.is_empty() { "none".to_owned() } else { all.join(", ") }
-}
-
-/// The products whose place one takes: those that it names, and those whose place they had taken. A machine that was away
-/// may still have the first of them.
+/// The products that `product` replaces: those that it names, and those that they replaced. A machine that was off may
+/// still have the oldest.
 pub(crate) fn replaced(product: &Product, instead_of: impl Fn(&Product) -> BTreeSet<Product>) -> BTreeSet<Product> {
     let (mut replaced, mut names) = (BTreeSet::new(), vec![product.clone()]);
     while let Some(name) = names.pop() {
@@ -32,10 +27,10 @@ pub(crate) fn replaced(product: &Product, instead_of: impl Fn(&Product) -> BTree
     replaced
 }
 
-impl Next<'_> {
+impl PolicyEditor<'_> {
     pub(super) fn assign(
         &mut self,
-        to: &BTreeSet<Assignee>,
+        to: &BTreeSet<MachineSelector>,
         instead_of: &BTreeSet<Product>,
     ) -> Result<(), CommandRefusal> {
         let (product, channel, view) = (self.product, self.channel, self.view);
@@ -45,14 +40,14 @@ impl Next<'_> {
         for old in instead_of {
             if old == product || replaced(old, replaced_by).contains(product) {
                 return Err(CommandRefusal::from(format!(
-                    "{product} cannot take the place of {old}, because {old} is to take the place of {product}"
+                    "{product} cannot replace {old}, because {old} replaces {product}"
                 )));
             }
         }
         self.policy.assigned_to.extend(to.iter().cloned());
         self.policy.instead_of.extend(instead_of.iter().cloned());
-        self.tell("assigned to", |policy| list(&policy.assigned_to));
-        self.tell("in place of", |policy| list(&policy.instead_of));
+        self.report("assigned to", |policy| comma_list(&policy.assigned_to));
+        self.report("in place of", |policy| comma_list(&policy.instead_of));
         for (name, policy) in view.channels_of(product).filter(|(name, _)| *name != channel) {
             if let Some(both) = policy.assigned_to.intersection(to).next() {
                 self.warnings.push(format!(
@@ -63,12 +58,25 @@ impl Next<'_> {
         Ok(())
     }
 
-    pub(super) fn unassign(&mut self, from: &BTreeSet<Assignee>) {
-        self.policy.assigned_to.retain(|assignee| !from.contains(assignee));
+    /// Removes selectors from the assignment. It does not subtract machines from another selector.
+    pub(super) fn unassign(&mut self, from: &BTreeSet<MachineSelector>) -> Result<(), CommandRefusal> {
+        let (name, assigned) = (self.name(), comma_list(&self.policy.assigned_to));
+        if let Some(selector) = from.first().filter(|_| self.policy.assigned_to.is_disjoint(from)) {
+            let is_for_all = self.policy.assigned_to.contains(&MachineSelector::all()) && !selector.is_compound();
+            let advice = format!(
+                "; to leave those machines out, run `updraft assign {name} --to 'all except {selector}'`, and then `updraft unassign {name} --all`"
+            );
+            return Err(CommandRefusal::NothingToDo(format!(
+                "nothing changes: {name} is assigned to {assigned}, and not to {selector}{}",
+                if is_for_all { advice.as_str() } else { "" }
+            )));
+        }
+        self.policy.assigned_to.retain(|selector| !from.contains(selector));
         if self.policy.assigned_to.is_empty() {
             self.policy.instead_of.clear();
         }
-        self.tell("assigned to", |policy| list(&policy.assigned_to));
+        self.report("assigned to", |policy| comma_list(&policy.assigned_to));
+        Ok(())
     }
 }
 
@@ -81,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_name_takes_the_place_of_all_before_it_and_not_of_itself() {
+    fn the_last_name_replaces_all_before_it_and_not_itself() {
         let instead_of = |name: &Product| match name.as_str() {
             "scribe" => BTreeSet::from([product("writer")]),
             "writer" => BTreeSet::from([product("editor")]),

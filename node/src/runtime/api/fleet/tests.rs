@@ -6,7 +6,7 @@ use updraft_protocol::members::Terms;
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::node_status::{ClosedGate, NodeStatus, ProductRecord};
 use updraft_protocol::outcome::{InstallOutcome, InstallReport};
-use updraft_protocol::rollout::ChannelPolicy;
+use updraft_protocol::rollout::{ChannelPolicy, Offer};
 use updraft_protocol::time::UtcTime;
 
 use super::*;
@@ -47,8 +47,8 @@ fn machines() -> BTreeMap<PeerId, NodeRecord> {
             opens_at: Some(at(60)),
         };
         let runs = if number == 9 { Version::new(2, 0, 0) } else { Version::new(1, number.into(), 0) };
-        let app = ProductRecord { runs: Some(runs), last: (number == 0).then_some(last) };
-        let tool = ProductRecord { runs: Some(Version::new(1, 0, 0)), last: None };
+        let app = ProductRecord { runs: Some(runs), last: (number == 0).then_some(last), ..ProductRecord::default() };
+        let tool = ProductRecord { runs: Some(Version::new(1, 0, 0)), last: None, ..ProductRecord::default() };
         let label = |text: &str| text.parse().expect("a label");
         let site = if number < 5 { "berlin" } else { "rome" };
         NodeRecord {
@@ -68,8 +68,12 @@ fn machines() -> BTreeMap<PeerId, NodeRecord> {
 }
 
 fn search(request: &FleetRequest) -> (u64, Vec<crate::control::fleet::FleetNode>) {
-    let policy =
-        |major| Arc::new(ChannelPolicy { version: Some(Version::new(major, 0, 0)), ..ChannelPolicy::default() });
+    let policy = |major| {
+        Arc::new(ChannelPolicy {
+            offers: vec![Offer::to_all(Version::new(major, 0, 0), UtcTime::EPOCH)],
+            ..ChannelPolicy::default()
+        })
+    };
     let fleet = FleetSnapshot {
         known: &machines(),
         channels: &[(followed("app"), policy(2)), (followed("tool"), policy(1))].into(),

@@ -124,6 +124,7 @@ fn line(directory: &str, state: InstallState, outcome: Option<AttemptOutcome>) -
         remaining_ms: None,
         reason: None,
         last: None,
+        results: Vec::new(),
         outcome,
     }))
 }

@@ -11,11 +11,12 @@ use super::*;
 /// All counters of a seed.
 fn counters(seed: &mut ReportingMachine) -> impl PartialEq + Debug + use<> {
     seed.engine.count_machines(seed.now);
-    let tally = seed.engine.install_tally(&(app(), Channel::stable()));
-    let census = seed.engine.fleet_counters();
-    let channels = census.channels.iter().filter(|(_, count)| !count.groups.is_empty());
+    let counted = seed.engine.fleet_counters();
+    let tally: Vec<_> =
+        counted.results(&(app(), Channel::stable()), seed.now.wall).map(|results| results.tally.clone()).collect();
+    let channels = counted.channels.iter().filter(|(_, count)| !count.groups.is_empty());
     let channels = channels.map(|(followed, count)| (followed.clone(), count.groups.clone(), count.installed.clone()));
-    (census.states.clone(), channels.collect::<Vec<_>>(), tally)
+    (counted.states.clone(), channels.collect::<Vec<_>>(), tally)
 }
 
 /// Has node `n` report or do something.

@@ -1,6 +1,7 @@
 //! A seed that halts a rollout because of failures or silence.
 
-use updraft_protocol::rollout::HaltThreshold;
+use updraft_protocol::node_status::{ClosedGate, parse_label};
+use updraft_protocol::rollout::{HaltThreshold, Offer};
 
 use super::*;
 
@@ -8,7 +9,11 @@ use super::*;
 pub(super) fn halting_seed() -> ReportingMachine {
     let mut seed = ReportingMachine::new(true);
     let halt = HaltThreshold { failures_percent: 50, min_reports: 3, silence_s: Some(60) };
-    let policy = ChannelPolicy { since: Some(at(100)), halt: Some(halt), ..pointing_to("1.0.0") };
+    let policy = ChannelPolicy {
+        offers: vec![Offer::to_all(version("1.0.0"), at(100))],
+        halt: Some(halt),
+        ..ChannelPolicy::default()
+    };
     let mut publisher = seed.repository.clone();
     publisher.set_channel(&policy, at(1));
     let signed = publisher.sign(at(1));
@@ -22,12 +27,11 @@ pub(super) fn watch(seed: &mut ReportingMachine, seconds: u64) -> Option<String>
     for _ in 0..seconds / 2 {
         seed.now = Now { wall: seed.now.wall.plus_seconds(2), mono_ms: seed.now.mono_ms + 2_000 };
         let halt = seed.engine.handle(Input::Tick, seed.now).into_iter().find_map(|effect| match effect {
-            Effect::Halt { version, reason, .. } => Some((version, reason)),
+            Effect::Progress { mut progress, .. } => progress.next.offers.pop()?.halt_reason,
             _ => None,
         });
-        if let Some((at, reason)) = halt {
-            assert_eq!(at, version("1.0.0"), "it is of the version that failed");
-            return Some(reason);
+        if halt.is_some() {
+            return halt;
         }
     }
     None
@@ -51,7 +55,7 @@ fn a_silent_node_is_counted_while_the_seed_listens() {
     three_that_began(&mut seed);
     assert_eq!(watch(&mut seed, 58), None);
     let reason = watch(&mut seed, 6).expect("a minute is over");
-    assert!(reason.contains("failed on 3 of 3 nodes"), "{reason}");
+    assert!(reason.contains("failed on 3 of 3 machines"), "{reason}");
     assert_eq!(watch(&mut seed, 58), None, "it is signed, or cannot be; nobody asks again at once");
 }
 
@@ -90,4 +94,27 @@ fn a_seed_that_was_away_first_listens() {
     assert_eq!(watch(&mut seed, 120), None, "one of three fell silent");
     seed.receive(2, tried(3, InstallOutcome::Failed));
     assert!(watch(&mut seed, 4).is_some(), "two of three are too many");
+}
+
+#[test]
+fn a_stage_without_a_result_raises_one_alarm_unless_its_machines_wait_for_their_window() {
+    for (gate, expected) in [("machine", 1), ("window", 0)] {
+        let mut seed = ReportingMachine::new(true);
+        let policy = repository::offering_in_stages(version("1.0.0"), "ring=lab@now,100@+10m", at(1));
+        let mut publisher = seed.repository.clone();
+        publisher.set_channel(&ChannelPolicy { has_reports: true, ..policy }, at(1));
+        let signed = publisher.sign(at(1));
+        let _announced = seed.engine.handle(Input::Published { head: signed.head, files: signed.files }, seed.now);
+        let (product, channel, gate) = (app(), Channel::stable(), gate.to_owned());
+        let closed = vec![ClosedGate { product, channel, gate, reason: String::new(), opens_at: None }];
+        seed.connect(2);
+        seed.receive(2, NodeStatus { closed, labels: parse_label("ring=lab").into_iter().collect(), ..follows(None) });
+        let mut minutes = Vec::new();
+        for minute in 1..200 {
+            seed.now = Now { wall: seed.now.wall.plus_seconds(60), mono_ms: seed.now.mono_ms + 60_000 };
+            let is_stall = |effect: &Effect| matches!(effect, Effect::Event(event) if event.kind == EventKind::Alarm && event.version.is_some());
+            minutes.extend(seed.engine.handle(Input::Tick, seed.now).iter().any(is_stall).then_some(minute));
+        }
+        assert_eq!(minutes, vec![60; expected]);
+    }
 }

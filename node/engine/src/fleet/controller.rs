@@ -1,0 +1,250 @@
+//! The rollout controller: concludes from the results of a channel's offers which stages pass and open, and which
+//! offers halt. Pure functions; the seed signs what they return.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use updraft_protocol::rollout::{ChannelPolicy, HaltThreshold, Offer, PERCENTILE_STEPS, StageTarget};
+use updraft_protocol::time::UtcTime;
+
+use super::counters::ChannelCount;
+use super::tally::{MachineProgress, OfferShare, OfferTally, ResultWeight};
+use crate::io::RolloutProgress;
+use crate::publish::policy::{OFFERS_SOFT_LIMIT, drop_offers, superseded, target_text};
+
+/// The built-in halt threshold: a release that has failed on every machine so far must not reach more machines. Applies
+/// to every channel, in addition to the configured threshold.
+pub const FAILED_EVERYWHERE: HaltThreshold = HaltThreshold { failures_percent: 100, min_reports: 3, silence_s: None };
+/// Least time for which a good offer can still halt, and least time after which a stage without a result raises an
+/// alarm.
+pub(crate) const MIN_SOAK_TIME_S: u64 = 3_600;
+/// Number of machines with which a first stage is not widened although none is connected. A seed has only some machines
+/// of a large fleet as neighbours.
+const ENOUGH_CANARIES: u64 = 5;
+
+/// The state of an offer's rollout, and what its next stage waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", tag = "state")]
+pub enum OfferCondition {
+    Yanked,
+    Halted,
+    /// The offer is open to all machines, and has worked.
+    Good,
+    Paused,
+    /// The first stage has no machine that could try the release.
+    NoCanary,
+    /// The last open stage waits for its first success, on each platform that it has.
+    AwaitsSuccess,
+    /// The failure rate is at the limit, with too few results for a halt.
+    Failing,
+    /// The next stage opens at `until`.
+    Soaking {
+        until: UtcTime,
+    },
+    /// All stages are open, and they do not reach all machines.
+    AwaitsStages,
+}
+
+/// The results of some machines that the open stages have reached.
+#[derive(Debug, Clone, Copy)]
+struct CohortResults {
+    failed: u64,
+    ended: u64,
+    /// The number of results that a halt can wait for.
+    machines: u64,
+}
+
+/// An offer with its results, at one time.
+#[derive(Debug, Clone, Copy)]
+pub struct OfferResults<'a> {
+    pub policy: &'a ChannelPolicy,
+    pub offer: &'a Offer,
+    pub tally: &'a OfferTally,
+    pub now: UtcTime,
+}
+
+impl OfferResults<'_> {
+    /// The number of open stages.
+    pub fn open(&self) -> usize {
+        self.policy.open_stages(self.offer, self.now)
+    }
+
+    /// The number of machines in the last open stage whose share is selected.
+    pub(crate) fn in_stage(&self, is_selected: impl Fn(OfferShare) -> bool) -> u64 {
+        self.open().checked_sub(1).map_or(0, |stage| self.tally.count(|share| share.is_in(stage) && is_selected(share)))
+    }
+
+    fn builds(&self) -> BTreeSet<u8> {
+        self.tally.0.keys().map(|share| share.build).collect()
+    }
+
+    /// The cohorts whose failure rates count: the machines of each build, and the voters, whose number an attacker
+    /// cannot raise to dilute failures.
+    fn cohorts(&self) -> Vec<CohortResults> {
+        let open = self.open();
+        let cohort = |is_member: &dyn Fn(OfferShare) -> bool| {
+            let count = |is_counted: fn(MachineProgress) -> bool| {
+                self.tally.count(|share| share.is_reached(open) && is_member(share) && is_counted(share.progress))
+            };
+            let (failed, ended) = (count(MachineProgress::is_failure), count(MachineProgress::has_ended));
+            CohortResults { failed, ended, machines: count(|_| true) }
+        };
+        // The first release has nothing to protect, and its first machine may just be set up wrongly.
+        let is_first = self.policy.offers.len() == 1 && self.policy.past.is_empty();
+        let builds = self.builds().into_iter().map(|build| {
+            let results = cohort(&|share| share.build == build && share.weight >= ResultWeight::Known);
+            CohortResults { machines: if is_first { u64::MAX } else { results.machines }, ..results }
+        });
+        let voters = CohortResults { machines: u64::MAX, ..cohort(&|share| share.weight == ResultWeight::Voter) };
+        builds.chain([voters]).collect()
+    }
+
+    /// The first limit that a cohort has reached. A limit needs at most `max_reports` of a cohort's results.
+    fn reached_limit(&self, max_reports: fn(&CohortResults) -> u64) -> Option<(HaltThreshold, CohortResults)> {
+        let limits = self.policy.halt.into_iter().chain([FAILED_EVERYWHERE]);
+        let cohorts = self.cohorts();
+        limits.flat_map(|limit| cohorts.iter().map(move |cohort| (limit, *cohort))).find(|(limit, cohort)| {
+            let min_reports = limit.min_reports.min(max_reports(cohort).try_into().unwrap_or(u32::MAX));
+            HaltThreshold { min_reports, ..*limit }.is_reached(cohort.failed, cohort.ended)
+        })
+    }
+
+    /// Whether the offer has been good for a soak time, and most machines have it. Machines with nightly windows may
+    /// begin long after the first success.
+    fn is_proven(&self) -> bool {
+        let soak_s = self.offer.stages.last().map_or(0, |last| last.delay_s).max(MIN_SOAK_TIME_S);
+        let age_s = self.offer.passed_at.and_then(|passed_at| u64::try_from(self.now.seconds_since(passed_at)).ok());
+        let succeeded = self.tally.count(|share| share.progress == MachineProgress::Succeeded);
+        self.policy.is_good(self.offer, self.now)
+            && age_s >= Some(soak_s)
+            && 2 * succeeded >= self.tally.count(|_| true)
+    }
+
+    /// The reason to halt the offer, if there is one. It is public, so it has counts and no text from any machine.
+    fn halt_reason(&self) -> Option<String> {
+        let (limit, CohortResults { failed, ended, .. }) =
+            self.reached_limit(|cohort| cohort.machines).filter(|_| !self.is_proven())?;
+        let rule = if limit == FAILED_EVERYWHERE {
+            "that always halts a rollout".to_owned()
+        } else {
+            format!("the limit is {} %", limit.failures_percent)
+        };
+        let silent = match self.tally.count(|share| share.progress == MachineProgress::Silent) {
+            0 => String::new(),
+            silent => format!("; {silent} began to install it and never reported the end"),
+        };
+        Some(format!("{} failed on {failed} of {ended} machines, and {rule}{silent}", self.offer.version))
+    }
+
+    /// Whether the last open stage has a success on each of its platforms. A later stage without machines passes, but
+    /// an offer is good only if it has worked somewhere.
+    fn has_passed(&self) -> bool {
+        let is_success = |share: OfferShare| share.progress == MachineProgress::Succeeded;
+        let is_proved = |build: u8| {
+            self.in_stage(|share| share.build == build && is_success(share)) > 0
+                || self.in_stage(|share| share.build == build && share.weight >= ResultWeight::Known) == 0
+        };
+        let needs_success = self.open() == 1 || self.open() == self.offer.stages.len();
+        let has_success = self.tally.count(|share| share.is_reached(self.open()) && is_success(share)) > 0;
+        self.open() > 0 && self.builds().into_iter().all(is_proved) && (has_success || !needs_success)
+    }
+
+    /// The state of the rollout.
+    pub fn condition(&self) -> OfferCondition {
+        let (policy, offer, open) = (self.policy, self.offer, self.open());
+        // Voters are a sample, which says little before it has enough results.
+        let is_failing =
+            || self.reached_limit(|cohort| if cohort.machines == u64::MAX { u64::MAX } else { 1 }).is_some();
+        match policy.due_at(offer, open) {
+            _ if policy.yanked.contains(&offer.version) => OfferCondition::Yanked,
+            _ if offer.halt_reason.is_some() => OfferCondition::Halted,
+            _ if policy.is_good(offer, self.now) => OfferCondition::Good,
+            _ if policy.pause.is_some() => OfferCondition::Paused,
+            Some(until) if policy.advances_by_clock() || open == 0 => OfferCondition::Soaking { until },
+            _ if is_failing() => OfferCondition::Failing,
+            Some(until) => OfferCondition::Soaking { until },
+            None if open == 1 && self.in_stage(|_| true) == 0 && policy.has_reports => OfferCondition::NoCanary,
+            None if open == offer.stages.len() && !policy.is_complete(offer, self.now) => OfferCondition::AwaitsStages,
+            None => OfferCondition::AwaitsSuccess,
+        }
+    }
+
+    /// Whether the first stage is a percentage without a machine that can try the release. If so, returns whether it
+    /// has machines that are away, so that only a connected one helps.
+    fn lacks_canary(&self) -> Option<bool> {
+        let is_first = self.open() == 1 && self.offer.passed_at.is_none() && !self.policy.advances_by_clock();
+        // A superseded release needs no further canary.
+        let is_newest = self.policy.offers.iter().rfind(|offer| self.policy.is_active(offer)) == Some(self.offer);
+        self.offer.stages.first()?.to.percent().filter(|_| is_first && is_newest)?;
+        let (machines, is_idle) =
+            (self.in_stage(|_| true), |share: OfferShare| share.progress <= MachineProgress::Deferred);
+        let has_canary =
+            machines >= ENOUGH_CANARIES || self.in_stage(|share| share.is_connected || !is_idle(share)) > 0;
+        let is_candidate = |share: OfferShare| !share.is_in(0) && (share.is_connected || machines == 0);
+        (!has_canary && self.tally.count(is_candidate) > 0).then_some(machines > 0)
+    }
+}
+
+/// Returns the next policy of a channel, or `None` if its results change nothing.
+///
+/// `lowest_percentile` searches the fleet for a canary. Its arguments are the index of an offer, and whether the
+/// machine must be connected.
+pub(crate) fn progress(
+    count: &ChannelCount,
+    lowest_percentile: impl Fn(usize, bool) -> Option<u16>,
+    now: UtcTime,
+) -> Option<RolloutProgress> {
+    let basis = &count.rules.as_ref()?.policy;
+    let (mut next, mut changes) = (ChannelPolicy::clone(basis), Vec::new());
+    next.catch_up(now);
+    if next.has_reports != (count.reporters > 0) {
+        next.has_reports = count.reporters > 0;
+        changes
+            .push(if next.has_reports { "machines report results" } else { "no machine reports any more" }.to_owned());
+    }
+    for (index, tally) in count.offers.iter().enumerate() {
+        let results = OfferResults { policy: &next, offer: &next.offers[index], tally, now };
+        let mut offer = results.offer.clone();
+        let (version, open) = (&results.offer.version, offer.open);
+        if !next.is_active(&offer) {
+            continue;
+        }
+        if let Some(reason) = results.halt_reason() {
+            changes.push(format!("halted: {reason}"));
+            offer.halt_reason = Some(reason);
+        } else if let Some(percentile) =
+            results.lacks_canary().and_then(|connected| lowest_percentile(index, connected))
+        {
+            let percent = u8::try_from(percentile / (PERCENTILE_STEPS / 100) + 1).unwrap_or(100);
+            let widened = offer.stages[0].to.clone().max(StageTarget::Percent(percent));
+            if std::mem::replace(&mut offer.stages[0].to, widened.clone()) != widened {
+                changes.push(format!("{version}: stage 1 is widened to {percent} %, so that it has a machine"));
+            }
+        } else if offer.passed_at.is_none() && next.has_reports && results.has_passed() {
+            // By the clock, only the last stage needs a result.
+            if !next.advances_by_clock() || open == offer.stages.len() {
+                offer.passed_at = Some(next.stage_clock(now));
+                changes.push(format!("{version}: stage {open} of {} has passed", offer.stages.len()));
+            }
+        } else if matches!(results.condition(), OfferCondition::Soaking { until } if until <= now) {
+            offer.open_next(now);
+            let machines = target_text(&offer.stages[open].to);
+            changes.push(format!("{version}: stage {} of {} is open: {machines}", offer.open, offer.stages.len()));
+        }
+        next.offers[index] = offer;
+    }
+    let is_tried = |offer: &Offer| {
+        let tally = basis.offers.iter().zip(&count.offers).find(|(counted, _)| counted.version == offer.version);
+        tally.is_some_and(|(_, tally)| tally.count(|share| share.progress == MachineProgress::Installing) > 0)
+    };
+    while next.offers.len() > OFFERS_SOFT_LIMIT
+        && let Some(version) = superseded(&next, now, is_tried).map(|offer| offer.version.clone())
+    {
+        drop_offers(&mut next, now, |offer| offer.version == version);
+        changes.push(format!("{version} is superseded"));
+    }
+    (!changes.is_empty()).then(|| RolloutProgress { basis: basis.clone(), next, changes })
+}
+
+#[cfg(test)]
+mod tests;
