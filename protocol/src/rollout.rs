@@ -302,6 +302,11 @@ impl ChannelPolicy {
         self.is_active(offer) && self.is_complete(offer, now) && (has_passed || is_presumed)
     }
 
+    /// Whether the channel has only ever offered one release, which so has nothing to protect.
+    pub fn is_first_release(&self) -> bool {
+        self.offers.len() == 1 && self.past.is_empty()
+    }
+
     /// Whether the last change of the list was a rollback to the newest offer.
     pub fn is_rolled_back(&self) -> bool {
         self.offers.last().is_some_and(|offer| offer.allows_downgrade && self.recalled.last() > Some(&offer.version))

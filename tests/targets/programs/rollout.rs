@@ -18,9 +18,6 @@ use updraft_tests::process::{self, NodeProcess, installing_peer, plain, seed, wr
 
 use crate::PROGRAM;
 
-/// Longer than a second: the times of a policy are whole seconds.
-const POLICY_TICK: Duration = Duration::from_millis(1_100);
-
 fn make_tree(root: &Path, salt: &str) {
     write(&root.join("bin/app"), salt.repeat(1_000));
 }
@@ -87,7 +84,7 @@ fn health_check(config: &mut NodeConfig) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_release_that_fails_its_health_check_is_halted_by_the_seed_until_somebody_resumes() {
+async fn a_release_that_fails_its_health_check_is_halted_and_its_fix_rolls_out_in_stages() {
     let mut cluster = Cluster::start(0).await;
     cluster.add_mirrors(3, health_check).await;
     // So that there is a release to roll back to, and one before that.
@@ -109,26 +106,17 @@ async fn a_release_that_fails_its_health_check_is_halted_by_the_seed_until_someb
     let all_failed = |view: &FleetView| view.states.get(&MachineState::Failed) == Some(&3);
     let view = until_fleet(seed, "the halt", |view| !view.paused.is_empty() && all_failed(view)).await;
     let reason = view.paused[0].reason.clone().expect("it says why");
-    assert!(reason.contains("1.1.0 failed on 3 of 3 nodes"), "{reason}");
+    assert!(reason.contains("1.1.0 failed on 3 of 3 machines"), "{reason}");
     assert_eq!((failed(&view, "1.1.0"), failed(&view, "1.0.0")), (3, 0), "{view:#?}");
-    let shown = channel(seed).await.policy;
-    assert!(shown.paused && shown.pause_reason.as_deref() == Some(reason.as_str()));
-    assert!(status(seed).await.warnings.iter().any(|warning| warning.contains("3 of 3 nodes")));
+    assert_eq!(channel(seed).await.policy.offers.pop().and_then(|offer| offer.halt_reason), Some(reason));
+    assert!(status(seed).await.warnings.iter().any(|warning| warning.contains("3 of 3 machines")));
 
-    // The fixed release goes out when an operator resumes, by the plan of the channel.
-    let plan = "100@+1s".parse().expect("a schedule");
+    // The fix needs no `resume`. Its second stage opens after a success in the first.
+    let plan = "1@now,100@+1s".parse().expect("a schedule");
     change(seed, Change::Set(Settings { plan: Some(Setting::To(plan)), ..Settings::default() }))
         .await
         .expect("granted");
     publish(&cluster, "1.2.0").await;
-    let is_offered = |status: &StatusView| status.subscriptions[0].offered.as_deref() == Some("1.2.0");
-    let waiting = until(&cluster.peers[0].node, "1.2.0 is offered", is_offered).await;
-    let gates = waiting.subscriptions[0].gates.clone().expect("asked for");
-    assert!(gates.iter().any(|gate| gate.gate == "pause" && gate.reason.contains("3 of 3 nodes")), "{gates:#?}");
-    // Meanwhile the stage would have begun, if a pause did not stop its clock.
-    tokio::time::sleep(POLICY_TICK).await;
-    let resumed = change(seed, Change::Resume { version: None }).await.expect("granted").changes;
-    assert!(resumed[1].starts_with("1.2.0 goes to all machines from "), "{resumed:?}");
     for peer in &cluster.peers {
         until(&peer.node, "1.2.0", |status| has_installed(status, "1.2.0")).await;
     }

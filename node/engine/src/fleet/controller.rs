@@ -89,8 +89,8 @@ impl OfferResults<'_> {
             let (failed, ended) = (count(MachineProgress::is_failure), count(MachineProgress::has_ended));
             CohortResults { failed, ended, machines: count(|_| true) }
         };
-        // The first release has nothing to protect, and its first machine may just be set up wrongly.
-        let is_first = self.policy.offers.len() == 1 && self.policy.past.is_empty();
+        // One machine does not halt the first release, because it may just be set up wrongly.
+        let is_first = self.policy.is_first_release();
         let builds = self.builds().into_iter().map(|build| {
             let results = cohort(&|share| share.build == build && share.weight >= ResultWeight::Known);
             CohortResults { machines: if is_first { u64::MAX } else { results.machines }, ..results }

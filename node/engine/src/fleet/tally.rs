@@ -198,10 +198,12 @@ impl ChannelRules {
             let percentile = if needs_percentile { percentile_of(&build.artifact, machine.peer.as_bytes()) } else { 0 };
             legacy::stage_of(&self.policy, offer, percentile, &node.status)
         };
+        let is_new = node.first_seen > offer.since;
         let weight = match node.may_vote_since {
+            _ if is_new && self.policy.is_first_release() => ResultWeight::Newcomer,
             Some(_) => ResultWeight::Voter,
-            None if node.first_seen <= offer.since => ResultWeight::Known,
-            None => ResultWeight::Newcomer,
+            None if is_new => ResultWeight::Newcomer,
+            None => ResultWeight::Known,
         };
         Some(OfferShare {
             stage: stage.and_then(|stage| stage.try_into().ok()),

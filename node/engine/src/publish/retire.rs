@@ -9,20 +9,30 @@ use std::collections::BTreeSet;
 use semver::Version;
 use updraft_protocol::names::{Channel, Platform, Product};
 use updraft_protocol::release::Release;
-use updraft_protocol::rollout::Offer;
+use updraft_protocol::rollout::{ChannelPolicy, Offer};
 
 use crate::metadata::catalog::CatalogView;
 
 /// The number of newest versions of a product that stay listed by default.
 pub const KEPT_VERSIONS: u32 = 20;
 
-/// The versions of `product` that must stay listed: those that a channel offers, and the intermediate versions
-/// needed to update to them. `new` adds a release that a channel is about to offer.
+/// The versions of `product` that nobody may retire: the newest offer of each channel, and the intermediate versions
+/// needed to update to it. `new` adds a release that a channel is about to offer.
 pub fn needed(view: &CatalogView, product: &Product, new: Option<(&Release, &Channel)>) -> BTreeSet<Version> {
+    needed_for(view, product, new, |_, _| false)
+}
+
+/// Like [`needed`], and also for the older offers that `is_kept`.
+fn needed_for(
+    view: &CatalogView,
+    product: &Product,
+    new: Option<(&Release, &Channel)>,
+    is_kept: fn(&ChannelPolicy, &Offer) -> bool,
+) -> BTreeSet<Version> {
     let listed: Vec<&Release> = listed(view, product, new);
     let channels = || view.channels_of(product);
     let offered = channels().flat_map(|(channel, policy)| {
-        let is_needed = |offer: &&Offer| policy.is_active(offer) || policy.newest_version() == Some(&offer.version);
+        let is_needed = move |offer: &&Offer| is_kept(policy, offer) || policy.newest_version() == Some(&offer.version);
         policy.offers.iter().filter(is_needed).map(move |offer| (&offer.version, channel))
     });
     let offered = offered.chain(new.map(|(release, channel)| (&release.id.version, channel)));
@@ -62,7 +72,8 @@ fn step_to<'a>(target: &Release, channel: &Channel, platform: &Platform, steps: 
     steps.iter().filter(leads_there).min_by(order).copied()
 }
 
-/// Target paths of `product` that may be removed from the list, oldest version first. The newest `keep` versions stay.
+/// Target paths of `product` that may be removed from the list, oldest version first. The newest `keep` versions stay,
+/// and so do all offers that machines may install.
 pub fn retirable(view: &CatalogView, product: &Product, new: Option<(&Release, &Channel)>, keep: u32) -> Vec<String> {
     let listed = listed(view, product, new);
     let versions: BTreeSet<&Version> = listed.iter().map(|release| &release.id.version).collect();
@@ -72,7 +83,7 @@ pub fn retirable(view: &CatalogView, product: &Product, new: Option<(&Release, &
     if old.is_empty() || !view.has_all_channels() {
         return Vec::new();
     }
-    let needed = needed(view, product, new);
+    let needed = needed_for(view, product, new, ChannelPolicy::is_active);
     let can_go = |release: &&&Release| old.contains(&release.id.version) && !needed.contains(&release.id.version);
     listed.iter().filter(can_go).map(|release| release.path.clone()).collect()
 }

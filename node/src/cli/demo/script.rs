@@ -160,7 +160,6 @@ impl DemoScript<'_> {
     /// Demonstrates a release that does not start: the canary rolls back, and the other machines never get it.
     async fn bad_release(&mut self) -> Result<(), CommandError> {
         self.print("machine-1 is the canary: it gets the next release first. One failure halts the rollout.")?;
-        self.command("channel set hello --halt-min-reports 1").await?;
         self.publish("1.2.0", BAD_SETTINGS, " --rollout ring=first@now,100@+1h").await?;
         let published = Instant::now();
         let rolled_back = |status: StatusView| {
