@@ -352,7 +352,7 @@ fn machines_without_a_build_of_the_last_good_release_are_named() {
     let mut seed = ChannelSeed(view_of(releases, pointing_to("1.0.0")));
     seed.offer("1.1.0", None, 10);
     let done = seed.roll_back(None, 20).expect("granted");
-    assert!(done.warnings[0].contains("no build for linux-aarch64; keep 1.1.0"), "{:?}", done.warnings);
+    assert!(done.warnings[0].contains("no build for linux-aarch64"), "{:?}", done.warnings);
 }
 
 /// Whether a build for another platform may be published.

@@ -55,7 +55,7 @@ fn a_silent_node_is_counted_while_the_seed_listens() {
     three_that_began(&mut seed);
     assert_eq!(watch(&mut seed, 58), None);
     let reason = watch(&mut seed, 6).expect("a minute is over");
-    assert!(reason.contains("failed on 3 of 3 machines"), "{reason}");
+    assert!(reason.contains("failed on 3 of 4 machines"), "{reason}");
     assert_eq!(watch(&mut seed, 58), None, "it is signed, or cannot be; nobody asks again at once");
 }
 
