@@ -6,7 +6,7 @@ groups:
         expr: updraft_channel_paused == 1
         annotations:
           summary: "{{ $labels.product }}:{{ $labels.channel }} is paused or halted"
-          description: "`updraft fleet` at the seed says why. `updraft channel resume` resumes the rollout."
+          description: "`updraft channel show` says why. After a halt, publish a fix. `updraft channel resume` ends a pause."
       - alert: UpdraftInstallsFail
         expr: sum by (product, channel) (updraft_fleet_nodes{state="failed"}) > 0
         for: 5m

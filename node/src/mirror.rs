@@ -16,6 +16,7 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::limits::{MAX_ROOT_BYTES, MAX_TIMESTAMP_BYTES};
 use updraft_protocol::names::Product;
 use updraft_protocol::release::Release;
+use updraft_protocol::rollout::Offer;
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::tuf::{Freshness, repository_id};
 
@@ -71,6 +72,7 @@ pub(crate) struct MirrorReport {
     pub(crate) removed: u64,
     /// The number of releases that were skipped, because the source node does not have them and no channel offers them.
     pub(crate) missing: u64,
+    pub(crate) warnings: Vec<String>,
 }
 
 /// Reads the source node's newest `timestamp.json`, which changes whenever anything else in the repository does.
@@ -97,7 +99,8 @@ pub(crate) async fn copy(
     }
     let is_plain = filter.is_plain || new.trusted.admits_guests();
     let (version, valid_until) = (view.timestamp_version(), valid_until(&new));
-    let report = MirrorReport { version, valid_until, is_plain, files: 0, bytes: 0, removed: 0, missing: 0 };
+    let warnings = closed_stages(&view, &filter.products);
+    let report = MirrorReport { version, valid_until, is_plain, files: 0, bytes: 0, removed: 0, missing: 0, warnings };
     let mut job = MirrorJob { from, to, existing, progress: Arc::clone(progress), report };
     // A client may have just read the previous timestamp, and still needs the files that it names.
     let mut kept = BTreeSet::new();
@@ -227,7 +230,7 @@ impl MirrorJob<'_> {
             // The artifact comes first: a client that finds the manifest expects the artifact too.
             let is_present = self.copy(&artifact.0, artifact.1).await? && self.copy(&manifest.0, manifest.1).await?;
             match release {
-                Some(release) if !is_present && is_offered(view, release) => return Err(missing_release(release)),
+                Some(release) if !is_present && view.offers(release) => return Err(missing_release(release)),
                 Some(_) if !is_present => self.report.missing += 1,
                 // Without a patch, machines fetch the release.
                 _ => {}
@@ -277,10 +280,20 @@ impl MirrorJob<'_> {
     }
 }
 
-/// Whether any channel points to `release`, so that machines are about to fetch it.
-fn is_offered(view: &CatalogView, release: &Release) -> bool {
-    let mut channels = view.channels.iter().filter(|((product, _), _)| *product == release.id.product);
-    channels.any(|(_, policy)| policy.newest_version() == Some(&release.id.version))
+/// Warns of each rollout that stays as it is in a copy, because only a signature of the seed opens its next stage.
+fn closed_stages(view: &CatalogView, products: &BTreeSet<Product>) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for ((product, channel), policy) in &view.channels {
+        let is_stuck = |offer: &&Offer| offer.open < offer.stages.len() && !policy.advances_by_clock();
+        let newest = policy.offers.iter().rfind(|offer| policy.is_active(offer));
+        if let Some(offer) = newest.filter(is_stuck).filter(|_| products.is_empty() || products.contains(product)) {
+            let (name, version) = (format!("{product}:{channel}"), &offer.version);
+            warnings.push(format!(
+                "{name}: not all stages of {version} are open, and a copy does not open them; copy again once they are, or first run `updraft channel advance {name} {version}` or `updraft channel set {name} --advance clock`"
+            ));
+        }
+    }
+    warnings
 }
 
 fn missing_release(release: &Release) -> io::Error {

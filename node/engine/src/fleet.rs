@@ -3,7 +3,9 @@
 pub mod controller;
 pub mod counters;
 pub mod devices;
+pub mod impact;
 pub(crate) mod listener_uptime;
 pub mod machine_status;
 pub(crate) mod registry;
+pub mod rollout_summary;
 pub mod tally;

@@ -6,17 +6,19 @@ use std::fmt;
 use clap::{Args, Subcommand};
 use semver::Version;
 use updraft_protocol::names::{Channel, Product, parse_version};
-use updraft_protocol::rollout::{InvalidRollingGroup, MachineSelector, RollingGroup, RolloutSchedule};
-use updraft_protocol::units::{duration_text, parse_duration};
+use updraft_protocol::rollout::{AdvanceMode, InvalidRollingGroup, MachineSelector, RollingGroup, RolloutSchedule};
+use updraft_protocol::units::parse_duration;
 
-use super::output::{Painter, Style, printable};
-use super::table::{Cell, Table};
+use self::render::{change_lines, render, render_change, stranded};
 use super::{CommandError, ExitCode, GlobalArgs, Output, api};
-use crate::control::channels::{ChannelChangeView, ChannelRequest, ChannelRow, ChannelsView};
+use crate::control::channels::{ChannelChangeView, ChannelRequest, ChannelsView};
+use crate::control::fleet::parse_variant;
 use crate::control::messages::ApiRequest;
-use crate::engine::fleet::controller::FAILED_EVERYWHERE;
-use crate::engine::fleet::tally::InstallTally;
-use crate::engine::publish::policy::{Change, Setting, Settings, halt_text, rollout_text};
+use crate::engine::fleet::rollout_summary::RolloutSummary;
+use crate::engine::publish::policy::{Change, Setting, Settings};
+use crate::runtime::startup::open::wall_clock;
+
+mod render;
 
 /// A `PRODUCT[:CHANNEL]` argument.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -81,6 +83,9 @@ pub(crate) enum ChannelCommand {
         /// Roll back to this release [default: the last known good one; `channel show` names it]
         #[arg(long, value_name = "VERSION", value_parser = parse_version)]
         to: Option<Version>,
+        /// Do not ask before a rollback to a release that is not known to work
+        #[arg(long, short)]
+        yes: bool,
     },
     /// Pause (freeze) a channel: no machine installs from it, and the clock of its rollout stops
     Pause {
@@ -90,8 +95,22 @@ pub(crate) enum ChannelCommand {
         #[arg(long, value_name = "TEXT")]
         reason: Option<String>,
     },
-    /// Resume a paused or halted channel where it stopped; resets the failure count of the automatic halt
-    Resume(ChannelArgs),
+    /// End the pause of a channel, or the halt of a release, whose failures so far then no longer count
+    Resume {
+        #[command(flatten)]
+        changing: ChannelArgs,
+        /// End the halt of this release [default: end the pause, or else the halt of the newest release]
+        #[arg(value_name = "VERSION", value_parser = parse_version)]
+        version: Option<Version>,
+    },
+    /// Open the next stage of a rollout now, without waiting for a success or the soak time
+    Advance {
+        #[command(flatten)]
+        changing: ChannelArgs,
+        /// The release [default: the newest that the channel offers]
+        #[arg(value_name = "VERSION", value_parser = parse_version)]
+        version: Option<Version>,
+    },
     /// Yank a release: no further machine installs it, and machines that have it keep it
     Yank {
         #[command(flatten)]
@@ -110,16 +129,20 @@ pub(crate) enum ChannelCommand {
 pub(crate) struct SetArgs {
     #[command(flatten)]
     changing: ChannelArgs,
-    /// The release that the channel offers
+    /// The release to offer. With --rollout, also an older release that the channel still offers
     #[arg(long, value_name = "V", value_parser = parse_version)]
     release: Option<Version>,
     /// Staged rollout: 10@now,50@+1d,100@+3d for percentages of the fleet (or times such as 2026-12-01T08:00:00Z), or
-    /// ring=lab@now for canary machines with a label
+    /// ring=lab@now for canary machines with a label, also with `and` and `except`. A stage opens once the one before has
+    /// succeeded, and the time between the two has passed since
     #[arg(long, value_name = "STAGES")]
     rollout: Option<RolloutSchedule>,
     /// Default staged rollout for later releases that are published without --rollout; its times are relative
     #[arg(long, value_name = "STAGES|none", value_parser = |text: &str| parse_setting(text, "none", str::parse::<RolloutSchedule>))]
     plan: Option<Setting<RolloutSchedule>>,
+    /// Open each stage after a success and the soak time of the stage before, or by the clock alone [default: results]
+    #[arg(long, value_name = "results|clock", value_parser = parse_variant::<AdvanceMode>)]
+    advance: Option<AdvanceMode>,
     /// Allow machines to downgrade to this release; `none` forbids downgrades again
     #[arg(long, value_name = "V|none", value_parser = |text: &str| parse_setting(text, "none", parse_version))]
     allow_downgrade: Option<Setting<Version>>,
@@ -129,7 +152,7 @@ pub(crate) struct SetArgs {
     /// Halt the rollout automatically if this percentage of machines reports a failure [default of new channels: 20]
     #[arg(long, value_name = "PERCENT|none", value_parser = |text: &str| parse_setting(text, "none", parse_percent))]
     halt_threshold: Option<Setting<u8>>,
-    /// Halt only if at least N machines have reported [default: 5]
+    /// Halt only if N machines have reported, or all that the open stages reach [default: 5]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     halt_min_reports: Option<u32>,
     /// Count a machine as failed if it began to install and sends no report for this long
@@ -148,8 +171,9 @@ pub(crate) struct SetArgs {
 pub(crate) struct AssignArgs {
     #[command(flatten)]
     changing: ChannelArgs,
-    /// Deploy the product to the machines with this label; repeatable
-    #[arg(long, value_name = "KEY=VALUE", required_unless_present = "all")]
+    /// Deploy the product to the machines with this label, such as site=berlin, 'site=berlin and type=kiosk' or
+    /// 'all except site=paris'; repeatable
+    #[arg(long, value_name = "SELECTOR", required_unless_present = "all")]
     to: Vec<MachineSelector>,
     /// Deploy the product to all machines
     #[arg(long)]
@@ -163,12 +187,15 @@ pub(crate) struct AssignArgs {
 pub(crate) struct UnassignArgs {
     #[command(flatten)]
     changing: ChannelArgs,
-    /// Stop and uninstall the product on the machines with this label; repeatable
-    #[arg(long, value_name = "KEY=VALUE", required_unless_present = "all")]
+    /// Stop and uninstall the product on the machines of this selector, as given to `assign --to`; repeatable
+    #[arg(long, value_name = "SELECTOR", required_unless_present = "all")]
     from: Vec<MachineSelector>,
     /// Undo `assign --all`
     #[arg(long)]
     all: bool,
+    /// Do not ask first
+    #[arg(long, short)]
+    yes: bool,
 }
 
 /// Parses a value, or the `keyword` that unsets the setting.
@@ -196,18 +223,49 @@ fn parse_percent(text: &str) -> Result<u8, &'static str> {
 }
 
 impl ChannelArgs {
-    /// Submits the change to the seed and prints the result.
-    fn submit(self, change: Change, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
-        let Self { target: ChannelSpec { product, channel }, dry_run } = self;
+    fn request(&self, change: Change, dry_run: bool) -> ApiRequest {
+        let (product, channel) = (self.target.product.clone(), self.target.channel.clone());
         let channel = channel.unwrap_or_else(Channel::stable);
-        let request = ApiRequest::ChangeChannel(Box::new(ChannelRequest { product, channel, change, dry_run }));
+        ApiRequest::ChangeChannel(Box::new(ChannelRequest { product, channel, change, dry_run }))
+    }
+
+    /// Submits the change to the seed and prints the result.
+    fn submit(&self, change: Change, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
+        let request = self.request(change, self.dry_run);
         let response = api::call_or_start::<ChannelChangeView>(&global.data_dir()?, request, Vec::new(), output)?;
         output.print(&response.view, render_change)?;
+        output.warn_all(&stranded(&response.view));
         output.warn_all(&response.view.warnings);
         if !response.view.dry_run {
             response.note_if_offline(output);
         }
         Ok(ExitCode::Ok)
+    }
+
+    /// On a terminal, first shows a change that needs confirmation, and asks. Scripts are not asked.
+    fn confirm_and_submit(
+        &self,
+        change: Change,
+        yes: bool,
+        global: &GlobalArgs,
+        output: &mut Output,
+    ) -> Result<ExitCode, CommandError> {
+        if output.can_prompt() && !yes && !self.dry_run {
+            let request = self.request(change.clone(), true);
+            let preview: ChannelChangeView = api::call_or_start(&global.data_dir()?, request, Vec::new(), output)?.view;
+            if preview.needs_confirmation {
+                output.note(change_lines(&preview).trim_end());
+                output.warn_all(&stranded(&preview));
+                output.warn_all(&preview.warnings);
+                if !output
+                    .confirm(false, &format!("Change {}:{}?", preview.channel.product, preview.channel.channel))?
+                {
+                    output.note("nothing was changed");
+                    return Ok(ExitCode::NothingToDo);
+                }
+            }
+        }
+        self.submit(change, global, output)
     }
 }
 
@@ -220,7 +278,7 @@ pub(crate) fn run(command: ChannelCommand, global: &GlobalArgs, output: &mut Out
                 release: args.release,
                 rollout: args.rollout,
                 plan: args.plan,
-                advance: None,
+                advance: args.advance,
                 allow_downgrade: args.allow_downgrade,
                 floor: args.floor,
                 halt_percent: args.halt_threshold,
@@ -236,9 +294,12 @@ pub(crate) fn run(command: ChannelCommand, global: &GlobalArgs, output: &mut Out
             let settings = Settings { release: Some(version), rollout, ..Settings::default() };
             (ChannelArgs { target, dry_run }, Change::Set(settings))
         }
-        ChannelCommand::Back { changing: common, to } => (common, Change::Back { to }),
+        ChannelCommand::Back { changing, to, yes } => {
+            return changing.confirm_and_submit(Change::Back { to }, yes, global, output);
+        }
         ChannelCommand::Pause { changing: common, reason } => (common, Change::Pause { reason }),
-        ChannelCommand::Resume(common) => (common, Change::Resume { version: None }),
+        ChannelCommand::Resume { changing: common, version } => (common, Change::Resume { version }),
+        ChannelCommand::Advance { changing: common, version } => (common, Change::Advance { version }),
         ChannelCommand::Yank { changing: common, version, undo } => (common, Change::Yank { version, undo }),
     };
     common.submit(change, global, output)
@@ -254,102 +315,22 @@ pub(crate) fn assign(args: AssignArgs, global: &GlobalArgs, output: &mut Output)
 /// Unassigns a product from machines, which then uninstall it.
 pub(crate) fn unassign(args: UnassignArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let from = args.from.into_iter().chain(args.all.then(MachineSelector::all)).collect();
-    args.changing.submit(Change::Unassign { from }, global, output)
+    args.changing.confirm_and_submit(Change::Unassign { from }, args.yes, global, output)
 }
 
 fn show(target: Option<ChannelSpec>, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let (product, channel) = target.map_or((None, None), |target| (Some(target.product), target.channel));
     let request = ApiRequest::Channels { product, channel };
-    let view: ChannelsView = api::call_or_start(&global.data_dir()?, request, Vec::new(), output)?.view;
+    let mut view: ChannelsView = api::call_or_start(&global.data_dir()?, request, Vec::new(), output)?.view;
+    // After an update of the package, the running node may still be 0.1.0.
+    for row in view.channels.iter_mut().filter(|row| row.progress.is_none()) {
+        if row.pointer.clone().replace_offers(&mut row.policy).is_ok() {
+            row.progress = Some(RolloutSummary::new(&row.policy, None, false, wall_clock()));
+        }
+    }
     output.print(&view, render)?;
     if view.channels.is_empty() {
         output.note("there are no channels yet; publishing a release makes one");
     }
     Ok(ExitCode::Ok)
-}
-
-fn render_change(view: &ChannelChangeView, painter: Painter) -> String {
-    let row = &view.channel;
-    let name = format!("{}:{}", row.product, row.channel);
-    let (title, end) = match view.timestamp_version {
-        Some(version) => (name, format!("done; peers are notified (metadata version {version})\n")),
-        None => (format!("{}:{} would change", row.product, row.channel), "nothing was signed\n".to_owned()),
-    };
-    format!("{}\n{}{end}", painter.paint(Style::Bold, &title), indented(&view.changes))
-}
-
-fn render(view: &ChannelsView, painter: Painter) -> String {
-    let mut table = Table::new(&["CHANNEL", "RELEASE", "ROLLOUT", "STATE", "INSTALLED", "FAILED", "INSTALLING"]);
-    for row in &view.channels {
-        let (state, style) = match row.policy.offers.last() {
-            Some(offer) if offer.halt_reason.is_some() => ("halted", Style::Warn),
-            _ if row.policy.pause.is_some() => ("paused", Style::Warn),
-            _ => ("open", Style::Good),
-        };
-        let count = |count: fn(&InstallTally) -> u64| {
-            Cell::number(row.outcomes.as_ref().map_or_else(String::new, |outcomes| count(outcomes).to_string()))
-        };
-        table.row(vec![
-            Cell::new(format!("{}:{}", row.product, row.channel)),
-            Cell::new(row.policy.newest_version().map(ToString::to_string).unwrap_or_default()),
-            Cell::number(format!("{} %", row.rollout_percent)),
-            Cell::new(state).styled(style),
-            count(|outcomes| outcomes.installed),
-            count(|outcomes| outcomes.failed),
-            count(|outcomes| outcomes.pending),
-        ]);
-    }
-    let details: String = view.channels.iter().map(|row| render_details(row, painter)).collect();
-    format!("{}{details}", table.render(painter))
-}
-
-/// Renders the settings of a policy that the table does not show.
-fn render_details(row: &ChannelRow, painter: Painter) -> String {
-    let ChannelRow { policy, outcomes, floor, .. } = row;
-    let mut lines = Vec::new();
-    let now = crate::runtime::startup::open::wall_clock();
-    lines.extend(
-        policy.pause.as_ref().and_then(|pause| pause.reason.as_ref()).map(|reason| format!("paused: {reason}")),
-    );
-    lines.extend(
-        policy.offers.iter().rev().map(|offer| format!("{}: {}", offer.version, rollout_text(policy, offer, now))),
-    );
-    lines.extend(policy.plan.as_ref().map(|plan| format!("plan for every release: {plan}")));
-    lines.extend(policy.rollback_target(now).map(|version| format!("last known good release: {version}")));
-    if !policy.offers.is_empty() {
-        let limits = policy.halt.iter().chain([&FAILED_EVERYWHERE]).map(halt_text).collect::<Vec<_>>();
-        lines.push(format!("halts automatically {}", limits.join(", or ")));
-    }
-    let counts = outcomes.as_ref().filter(|counts| counts.votes_failed != counts.failed);
-    lines.extend(counts.map(|InstallTally { votes, votes_failed, .. }| {
-        format!(
-            "{votes_failed} of {votes} machines count as failed for the automatic halt. A machine that stopped reporting counts as failed; newcomers, and what was reported before the last `resume`, do not count"
-        )
-    }));
-    if !policy.yanked.is_empty() {
-        lines.push(format!("yanked: {}", comma_list(&policy.yanked)));
-    }
-    lines.extend(floor.as_ref().map(|floor| format!("security floor: {floor}")));
-    lines.extend(policy.turns.iter().map(|group| {
-        format!("rolling update of {}={}: {} may install at once", group.key, group.value, group.at_once)
-    }));
-    if !policy.assigned_to.is_empty() {
-        lines.push(format!("assigned to {}", comma_list(&policy.assigned_to)));
-        lines.extend(policy.instead_of.iter().map(|old| format!("replaces {old} there")));
-    }
-    lines.extend(policy.max_head_age_s.map(|age_s| format!("oldest head to install by: {}", duration_text(age_s))));
-    if lines.is_empty() {
-        return String::new();
-    }
-    let title = painter.paint(Style::Bold, &format!("{}:{}", row.product, row.channel));
-    format!("\n{title}\n{}", indented(&lines))
-}
-
-fn comma_list(all: impl IntoIterator<Item = impl ToString>) -> String {
-    all.into_iter().map(|one| one.to_string()).collect::<Vec<_>>().join(", ")
-}
-
-/// Indents the lines and makes them safe for a terminal.
-fn indented(lines: &[String]) -> String {
-    lines.iter().fold(String::new(), |text, line| text + "  " + &printable(line) + "\n")
 }

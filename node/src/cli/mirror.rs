@@ -79,6 +79,7 @@ struct MirrorView {
     files_removed: u64,
     /// Number of releases that were not copied, because this node does not have them.
     releases_missing: u64,
+    warnings: Vec<String>,
 }
 
 /// The local node as the source for `updraft mirror`. Holds the path of the node's data directory.
@@ -166,6 +167,7 @@ struct MirrorUpdater {
     filter: MirrorFilter,
     /// The node's TUF timestamp metadata when the last copy began; `None` before the first copy.
     timestamp: Option<Vec<u8>>,
+    is_watching: bool,
 }
 
 pub(crate) fn run(args: MirrorArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
@@ -174,7 +176,7 @@ pub(crate) fn run(args: MirrorArgs, global: &GlobalArgs, output: &mut Output) ->
         let target = open_target(&args, &node, output).await?;
         let MirrorArgs { to, products, plain, watch, .. } = args;
         let filter = MirrorFilter { products: products.into_iter().collect(), is_plain: plain };
-        let mut mirror = MirrorUpdater { node, target, filter, timestamp: None };
+        let mut mirror = MirrorUpdater { node, target, filter, timestamp: None, is_watching: watch };
         let copied = mirror.update(output).await?;
         print_summary(&to, copied, output)?;
         if plain && !output.is_json() {
@@ -214,7 +216,9 @@ impl MirrorUpdater {
         }
         // Create the ticket before copying: a machine rejects metadata that is older than its ticket.
         let ticket = self.missing_ticket(output).await?;
-        let copied = self.copy(output).await?;
+        let mut copied = self.copy(output).await?;
+        // A copy that is kept up to date gets each stage as it opens.
+        copied.warnings.retain(|_| !self.is_watching);
         if let Some(ticket) = ticket {
             let length = ticket.len() as u64;
             let content = stream::iter([Ok(Bytes::from(ticket))]).boxed();
@@ -259,7 +263,7 @@ impl MirrorUpdater {
 
 fn print_summary(to: &Path, copied: Option<MirrorReport>, output: &mut Output) -> Result<(), CommandError> {
     let Some(copied) = copied else { return Ok(()) };
-    let MirrorReport { version, valid_until, is_plain, files, bytes, removed, missing } = copied;
+    let MirrorReport { version, valid_until, is_plain, files, bytes, removed, missing, warnings } = copied;
     let view = MirrorView {
         schema: Schema,
         to: to.to_owned(),
@@ -270,8 +274,10 @@ fn print_summary(to: &Path, copied: Option<MirrorReport>, output: &mut Output) -
         bytes_written: bytes,
         files_removed: removed,
         releases_missing: missing,
+        warnings,
     };
     output.print(&view, |view, _| render(view))?;
+    output.warn_all(&view.warnings);
     if missing > 0 && !output.is_json() {
         output.note(format_args!("{missing} older releases are not in the copy, because this node does not have them"));
     }

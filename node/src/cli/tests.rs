@@ -134,6 +134,11 @@ fn channel_arguments_become_the_matching_request() {
     let pause = Change::Pause { reason: Some("broken".to_owned()) };
     assert_eq!(asked("channel pause editor --reason broken"), request("stable", pause, false));
     assert_eq!(asked("channel resume editor:beta"), request("beta", Change::Resume { version: None }, false));
+    let resume = Change::Resume { version: Some(version.clone()) };
+    assert_eq!(asked("channel resume editor 1.1.0"), request("stable", resume, false));
+    assert_eq!(asked("channel advance editor"), request("stable", Change::Advance { version: None }, false));
+    let by_clock = Settings { advance: Some(updraft_protocol::rollout::AdvanceMode::Clock), ..Settings::default() };
+    assert_eq!(asked("channel set editor --advance clock"), request("stable", Change::Set(by_clock), false));
     assert_eq!(
         asked("channel yank editor 1.1.0 --undo"),
         request("stable", Change::Yank { version, undo: true }, false)
@@ -155,6 +160,7 @@ fn channel_arguments_become_the_matching_request() {
         "channel set editor --halt-threshold 0",
         "channel set editor --halt-min-reports 0",
         "channel set editor --plan soon",
+        "channel set editor --advance now",
         "channel yank editor one",
         "channel pause Editor",
         "assign editor",

@@ -7,6 +7,8 @@ use updraft_protocol::rollout::ChannelPolicy;
 use updraft_protocol::rollout::legacy::ReleasePointer;
 
 use super::views::Schema;
+use crate::engine::fleet::impact::ChangeImpact;
+use crate::engine::fleet::rollout_summary::RolloutSummary;
 use crate::engine::fleet::tally::InstallTally;
 use crate::engine::publish::policy::Change;
 
@@ -44,17 +46,24 @@ pub struct ChannelRow {
     pub floor: Option<Version>,
     /// Counts of the install outcomes that nodes have reported. `None` unless the responding node is a seed.
     pub outcomes: Option<InstallTally>,
+    /// The health of the channel, and each offer with its stages. `None` in the response to a change, and from a node
+    /// with 0.1.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub progress: Option<RolloutSummary>,
 }
 
-/// Response to a change of a channel's policy: `updraft assign`, `unassign`, `channel set`, `promote`, `back`, `pause`,
-/// `resume` and `yank`.
+/// Response to a change of a channel's policy: `updraft assign`, `unassign`, `channel set`, `promote`, `rollback`, `pause`,
+/// `resume`, `advance` and `yank`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChannelChangeView {
     pub schema: Schema,
     pub channel: ChannelRow,
     pub changes: Vec<String>,
     pub warnings: Vec<String>,
-    /// Whether a person should confirm the change, for a reason in `warnings`.
+    /// The machines that an assignment, a rollback or a yank affects, by effect. `None` for other changes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub affected: Option<ChangeImpact>,
+    /// Whether a person should confirm the change first.
     #[serde(default)]
     pub needs_confirmation: bool,
     pub dry_run: bool,

@@ -50,7 +50,7 @@ pub struct FleetRequest {
     #[arg(long, value_name = "NAME")]
     #[serde(default)]
     pub name: Option<String>,
-    /// Only machines with this label, such as site=berlin
+    /// Only machines with this label, such as site=berlin, 'site=berlin and type=kiosk' or 'all except site=paris'
     #[arg(long, value_name = "KEY[=VALUE]")]
     #[serde(default)]
     pub label: Option<String>,
@@ -95,7 +95,7 @@ pub enum FleetOrder {
 }
 
 /// Parses the name of an enum variant. The error lists all valid names.
-fn parse_variant<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
+pub(crate) fn parse_variant<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
     let word: StrDeserializer<'_, Error> = text.into_deserializer();
     T::deserialize(word)
 }

@@ -5,7 +5,7 @@ use std::sync::Mutex;
 
 use updraft_protocol::meta::MetaFile;
 use updraft_protocol::tuf::RoleName;
-use updraft_simulation::repository::{TestRepository, release};
+use updraft_simulation::repository::{TestRepository, offering_in_stages, release};
 
 use super::directory::MirrorDirectory;
 use super::*;
@@ -158,6 +158,24 @@ async fn interrupted_after_any_change_a_copy_is_whole_and_the_next_one_completes
             interrupted += 1;
         }
         assert!(interrupted > 6, "{interrupted} changes: this test looks at nothing");
+    }
+}
+
+#[tokio::test]
+async fn a_copy_needs_the_release_before_a_canary_and_warns_of_stages_that_it_cannot_open() {
+    let (one, two) = (vec![1; 500], vec![2; 600]);
+    let mut repository = TestRepository::new(now());
+    repository.publish("1.0.0", &one, now());
+    repository.publish("1.1.0", &two, now());
+    for has_reports in [false, true] {
+        let mut policy = offering_in_stages(semver::Version::new(1, 1, 0), "ring=lab@now,100@+1d", now());
+        policy.offers.insert(0, Offer::to_all(semver::Version::new(1, 0, 0), now()));
+        policy.has_reports = has_reports;
+        repository.set_channel(&policy, now());
+        repository.sign(now());
+        let copied = FakeTarget::new().copy(&FakeSource::new(&repository, &[&one, &two]), usize::MAX).await;
+        assert_eq!(copied.expect("copied").warnings.len(), usize::from(has_reports));
+        FakeTarget::new().copy(&FakeSource::new(&repository, &[&two]), usize::MAX).await.expect_err("1.0.0 is missing");
     }
 }
 

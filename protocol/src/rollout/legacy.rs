@@ -199,7 +199,11 @@ impl ReleasePointer {
     }
 
     /// Replaces the offers of `policy` by the one or two that the pointer means.
-    fn replace_offers(self, policy: &mut ChannelPolicy) -> Result<(), PolicyError> {
+    ///
+    /// # Errors
+    ///
+    /// If the pointer has too many stages, or they are out of order.
+    pub fn replace_offers(self, policy: &mut ChannelPolicy) -> Result<(), PolicyError> {
         let halted = std::mem::take(&mut policy.offers).into_iter().filter(|offer| offer.halt_reason.is_some());
         policy.past.extend(halted.map(|offer| (offer.version, PastOffer::Halted)));
         let since = self.since.unwrap_or(EPOCH);

@@ -22,6 +22,7 @@ mod changes;
 #[cfg(any())]
 mod gates;
 mod history;
+mod impact;
 mod reports;
 #[cfg(any())]
 mod stepping_stones;

@@ -5,5 +5,6 @@ pub(super) mod blockers;
 pub(super) mod devices;
 pub(super) mod fleet;
 pub(super) mod node_status;
+mod preview;
 pub(super) mod progress;
 pub(super) mod turns;

@@ -74,7 +74,7 @@ impl OfferResults<'_> {
         self.open().checked_sub(1).map_or(0, |stage| self.tally.count(|share| share.is_in(stage) && is_selected(share)))
     }
 
-    fn builds(&self) -> BTreeSet<u8> {
+    pub(super) fn builds(&self) -> BTreeSet<u8> {
         self.tally.0.keys().map(|share| share.build).collect()
     }
 

@@ -88,6 +88,8 @@ impl OfferShare {
 pub struct OfferTally(pub BTreeMap<OfferShare, u64>);
 
 impl OfferTally {
+    pub(super) const EMPTY: Self = Self(BTreeMap::new());
+
     /// The number of machines whose share is selected.
     pub fn count(&self, is_selected: impl Fn(OfferShare) -> bool) -> u64 {
         self.0.iter().filter(|(share, _)| is_selected(**share)).map(|(_, machines)| machines).sum()

@@ -19,7 +19,7 @@ use crate::metadata::catalog::CatalogView;
 const DEFAULT_PATCHES: usize = 3;
 
 /// Chooses the base releases from which to make patches to `new`: the versions that the publisher has `named`, or else
-/// versions that machines of the `fleet` run or that a channel points to. Only releases that can update to `new`
+/// versions that machines of the `fleet` run or that a channel offers. Only releases that can update to `new`
 /// qualify. The release that most machines run comes first.
 pub fn patch_bases(
     new: &ReleaseId,

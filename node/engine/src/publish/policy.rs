@@ -18,8 +18,7 @@ use updraft_protocol::units::duration_text;
 
 pub use self::assign::ITSELF;
 pub(crate) use self::assign::replaced;
-use self::offers::DEFAULT_HALT;
-pub(crate) use self::offers::{OFFERS_SOFT_LIMIT, drop_offers, superseded, trim};
+pub(crate) use self::offers::{DEFAULT_HALT, OFFERS_SOFT_LIMIT, drop_offers, superseded, trim};
 pub use self::offers::{add_offer, new_channel};
 pub use self::text::{halt_text, rollout_text, target_text};
 use crate::io::{CommandRefusal, RolloutProgress};
@@ -43,7 +42,7 @@ pub enum Setting<T> {
 }
 
 impl<T> Setting<T> {
-    fn into_option(self) -> Option<T> {
+    pub(crate) fn into_option(self) -> Option<T> {
         match self {
             Self::Off => None,
             Self::To(value) => Some(value),
@@ -138,7 +137,7 @@ pub struct Changed {
     /// The differences, in sentences.
     pub changes: Vec<String>,
     pub warnings: Vec<String>,
-    /// Whether a person should confirm the change first, for a reason that `warnings` gives.
+    /// Whether a person should confirm the change first: it uninstalls a product, or `warnings` gives a reason.
     pub needs_confirmation: bool,
 }
 

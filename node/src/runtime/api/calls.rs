@@ -330,8 +330,11 @@ impl Runtime {
     ) -> Result<Arc<Release>, ErrorBody> {
         let view = self.engine.catalog().ok_or_else(unverified)?;
         let pointed = |channel: &str| {
-            let channel = channel.parse().ok()?;
-            view.channels.get(&(product.clone(), channel))?.newest_version().cloned()
+            let policy = view.channels.get(&(product.clone(), channel.parse().ok()?))?;
+            let active = || policy.offers.iter().filter(|offer| policy.is_active(offer)).map(|offer| &offer.version);
+            let platform = platform.unwrap_or_else(|| self.engine.platform());
+            let usable = active().rfind(|version| view.release(product, version, platform).is_some());
+            usable.or(active().next_back()).or(policy.newest_version()).cloned()
         };
         let followed = self.engine.subscriptions().iter().find(|s| s.spec.product == *product);
         let version = match version {

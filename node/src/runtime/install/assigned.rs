@@ -3,12 +3,10 @@
 use std::path::PathBuf;
 
 use updraft_protocol::names::{Channel, Product};
-use updraft_protocol::rollout::MachineSelector;
 
 use crate::config::{NodeConfig, SubscriptionConfig};
 use crate::control::views::SubscriptionView;
 use crate::engine::install::{Builds, Recovered, SubscriptionSpec};
-use crate::engine::publish::policy::Change;
 use crate::runtime::Runtime;
 use crate::runtime::startup::open::{NodeStorage, warn_on_error};
 use crate::runtime::startup::restore::{KnownDirectories, faulty_view, recover, spec_of};
@@ -84,16 +82,5 @@ impl Runtime {
             let spec = SubscriptionSpec { product, channel, directory: None, builds: Builds::Own };
             faulty_view(&spec, reason.to_owned(), &self.config)
         })
-    }
-
-    /// Returns a warning for each label in an assignment that no known machine has, because the label may be misspelt.
-    pub(crate) fn unknown_labels(&self, change: &Change) -> Vec<String> {
-        let Change::Assign { to, .. } = change else { return Vec::new() };
-        let is_unknown = |assignee: &&MachineSelector| {
-            let mut machines = self.engine.fleet().values();
-            !assignee.is_all() && !machines.any(|node| assignee.includes(&node.status.labels))
-        };
-        let unknown = to.iter().filter(is_unknown);
-        unknown.map(|label| format!("no machine that this seed knows has the label {label}")).collect()
     }
 }

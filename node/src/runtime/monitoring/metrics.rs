@@ -12,7 +12,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::{MetricType, TypedMetric};
 use prometheus_client::registry::{Metric, Registry, Unit};
 use updraft_protocol::names::{Channel, Product};
-use updraft_protocol::rollout::ChannelPolicy;
+use updraft_protocol::rollout::{ChannelPolicy, Offer};
 
 use crate::config::NodeRole;
 use crate::control::fleet::{CountRow, FleetChannel, FleetView, MachineState};
@@ -191,7 +191,7 @@ impl Runtime {
         metrics.counters("release_sent_bytes", "Block bytes sent of a current release", sent);
     }
 
-    /// Returns the size and traffic of each release that a channel points to, summed over the artifacts of all
+    /// Returns the size and traffic of each release that a channel offers, summed over the artifacts of all
     /// platforms. The traffic includes patches to those artifacts.
     fn current_releases(&self) -> BTreeMap<(String, String), (u64, ByteCounts)> {
         let mut found: BTreeMap<_, (u64, ByteCounts)> = BTreeMap::new();
@@ -241,6 +241,14 @@ impl Runtime {
             "1 if the channel is paused, or its newest release is halted",
             view.channels.iter().map(channel).collect(),
         );
+        let halted = view.channels.iter().flat_map(|((product, channel), policy)| {
+            let is_halted = |offer: &&Offer| offer.halt_reason.is_some() && !policy.yanked.contains(&offer.version);
+            policy.offers.iter().filter(is_halted).map(move |offer| {
+                let version = ("version", offer.version.to_string());
+                (vec![("product", product.to_string()), ("channel", channel.to_string()), version], 1)
+            })
+        });
+        metrics.gauges("release_halted", "1 for each halted release that a channel still lists", halted.collect());
         let now = self.now().wall;
         let expiry = doctor::expiries(&view.trusted)
             .map(|(role, expires)| (vec![("role", role.to_string())], ConstGauge::new(expires.seconds_since(now))));

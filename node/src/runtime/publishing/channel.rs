@@ -12,6 +12,7 @@ use crate::config::NodeRole;
 use crate::control::channels::{ChannelChangeView, ChannelRequest, ChannelRow, ChannelsView};
 use crate::control::messages::{ApiResponse, ErrorBody};
 use crate::control::views::Schema;
+use crate::engine::fleet::rollout_summary::RolloutSummary;
 use crate::engine::fleet::tally::InstallTally;
 use crate::engine::io::{EventKind, NodeEvent};
 use crate::engine::metadata::catalog::CatalogView;
@@ -31,7 +32,8 @@ fn row(
 ) -> ChannelRow {
     let rollout_percent = policy.offers.last().map_or(100, |offer| policy.percent_at(offer, now));
     let pointer = ReleasePointer::for_api(&policy, now);
-    ChannelRow { product: product.clone(), channel: channel.clone(), pointer, policy, rollout_percent, floor, outcomes }
+    let (product, channel) = (product.clone(), channel.clone());
+    ChannelRow { product, channel, pointer, policy, rollout_percent, floor, outcomes, progress: None }
 }
 
 /// Computes the channel's next policy, without signing it.
@@ -64,6 +66,7 @@ fn changed_view(
         channel,
         changes: changed.changes,
         warnings,
+        affected: None,
         needs_confirmation,
         dry_run,
         timestamp_version,
@@ -108,12 +111,13 @@ impl CallHandler {
                 let _ = self.event_loop.sign_progress(product, channel, Box::new(progress)).await;
             }
         }
-        let change = request.change.clone();
+        let (followed, change) = ((request.product.clone(), request.channel.clone()), request.change.clone());
         let querying = self.event_loop.query(move |runtime| {
-            let warnings = runtime.unknown_labels(&change).into_iter().chain(runtime.offline_warning());
-            Ok::<_, ErrorBody>((runtime.own_catalog()?.clone(), warnings.collect::<Vec<_>>()))
+            let (affected, mut warnings) = runtime.engine.preview_change(&followed, &change, runtime.now());
+            warnings.extend(runtime.offline_warning());
+            Ok::<_, ErrorBody>((runtime.own_catalog()?.clone(), affected, warnings))
         });
-        let (view, warnings) = querying.await??;
+        let (view, affected, warnings) = querying.await??;
         let mut changed = if request.dry_run {
             let keys = self.event_loop.storage.keys.clone();
             let planning = blocking(move || {
@@ -123,6 +127,7 @@ impl CallHandler {
         } else {
             self.event_loop.sign(Some(&self.reply), move |view, keys, now| sign(&request, view, keys, now)).await?
         };
+        changed.affected = affected;
         changed.warnings.extend(warnings);
         Ok(ApiResponse::ChannelChange(Box::new(changed)))
     }
@@ -140,11 +145,15 @@ impl Runtime {
         // Only a seed receives reports.
         let newest = |key: &_| self.engine.fleet_counters().results(key, now.wall).last();
         let totals = |key: &_| newest(key).map(|results| results.tally.totals(results.open())).unwrap_or_default();
-        let outcomes = |key: &_| (self.config.role == NodeRole::Seed).then(|| totals(key));
+        let is_seed = self.config.role == NodeRole::Seed;
+        let outcomes = |key: &_| is_seed.then(|| totals(key));
         let wanted = view.channels.iter().filter(|(key, _)| is_wanted(key));
         let channels = wanted.map(|(key, policy)| {
             let floor = view.floors.get(&key.0).cloned();
-            row((&key.0, &key.1), ChannelPolicy::clone(policy), floor, outcomes(key), now.wall)
+            let progress =
+                RolloutSummary::new(policy, self.engine.fleet_counters().channels.get(key), is_seed, now.wall);
+            let row = row((&key.0, &key.1), ChannelPolicy::clone(policy), floor, outcomes(key), now.wall);
+            ChannelRow { progress: Some(progress), ..row }
         });
         let channels: Vec<ChannelRow> = channels.collect();
         if let Some(product) = product.filter(|_| channels.is_empty()) {

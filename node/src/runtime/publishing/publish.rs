@@ -212,7 +212,10 @@ impl PublishSession {
     async fn publish(self, request: PublishRequest, release: Option<File>) -> CallResult {
         let request = Arc::new(request);
         let view = self.wait_for_seed(request.dry_run).await?;
-        let prepared = self.pack(&request, release, view.clone()).await?;
+        let mut prepared = self.pack(&request, release, view.clone()).await?;
+        let (followed, own) = ((request.product.clone(), request.channel.clone()), request.rollout.clone());
+        let checking = self.event_loop.query(move |runtime| runtime.engine.stage_warnings(&followed, own.as_ref()));
+        prepared.warnings.extend(checking.await?);
         if request.dry_run || prepared.is_published {
             let mut response = publish_view(&request, &prepared, None);
             if prepared.is_published {

@@ -215,14 +215,14 @@ impl Engine {
         self.catalog.view()?.releases.iter().position(|release| release.artifact == *artifact)
     }
 
-    /// Artifacts that any channel points to.
+    /// Artifacts that any channel offers.
     fn offered_artifacts(&self) -> BTreeSet<Digest> {
         let Some(view) = self.catalog.view() else { return BTreeSet::new() };
         view.releases.iter().filter(|release| view.offers(release)).map(|release| release.artifact).collect()
     }
 
     /// Adds the artifacts found in the store to the piece scheduler. If there are more than a node can serve, artifacts
-    /// that no channel points to are left out.
+    /// that no channel offers are left out.
     pub(crate) fn track_stored(&mut self, artifacts: Vec<(Arc<Manifest>, Option<Bitmap>)>, now: Now) {
         let offered = self.offered_artifacts();
         let (first, others): (Vec<_>, Vec<_>) =
@@ -244,7 +244,7 @@ impl Engine {
         }
     }
 
-    /// Stops serving the oldest artifact that no channel points to, to free a scheduler slot for a newly packed
+    /// Stops serving the oldest artifact that no channel offers, to free a scheduler slot for a newly packed
     /// artifact. The old artifact stays in the store. Returns false if no artifact qualifies.
     pub(crate) fn untrack_oldest(&mut self) -> bool {
         let offered = self.offered_artifacts();

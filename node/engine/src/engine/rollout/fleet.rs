@@ -19,6 +19,7 @@ use updraft_protocol::units::duration_text;
 use super::node_status::CHECK_IN_INTERVAL_S;
 use crate::engine::Engine;
 use crate::fleet::counters::FleetCounters;
+use crate::fleet::impact::MAX_NAMED_MACHINES;
 use crate::fleet::listener_uptime::ListenerUptime;
 use crate::fleet::machine_status::MachinePresence;
 use crate::fleet::registry::{NodeRegistry, ReportedAttempt};
@@ -33,8 +34,6 @@ const SCAN_INTERVAL_MS: u64 = 2_000;
 const WRITE_BATCH_NODES: usize = 512;
 /// Time that machines have to reconnect after the seed was suspended.
 const RECONNECT_GRACE_S: i64 = 3_600;
-/// Maximum number of machines that one alarm lists by name.
-const MAX_NAMED_MACHINES: usize = 10;
 
 #[derive(Debug, Default)]
 pub(crate) struct FleetTracker {

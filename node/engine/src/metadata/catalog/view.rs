@@ -9,7 +9,7 @@ use updraft_protocol::head::{EvidenceSummary, Head, InlineFile};
 use updraft_protocol::names::{Channel, Platform, Product, ReleaseId};
 use updraft_protocol::patch::Patch;
 use updraft_protocol::release::{ManifestRef, Release};
-use updraft_protocol::rollout::ChannelPolicy;
+use updraft_protocol::rollout::{ChannelPolicy, Offer};
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::tuf::{RoleName, TargetInfo, TrustedMetadata};
 use updraft_protocol::units::duration;
@@ -150,10 +150,19 @@ impl CatalogView {
         self.releases_of(product).iter().map(|release| release.id.version.clone()).chain(altered).collect()
     }
 
-    /// Whether `release` is the newest offer of any channel.
+    /// Whether machines may need `release`: a channel has an active offer of it, and no newer good one for its platform.
     pub fn offers(&self, release: &Release) -> bool {
-        let mut channels = self.channels_of(&release.id.product);
-        channels.any(|(_, policy)| policy.newest_version() == Some(&release.id.version))
+        let ReleaseId { product, version, platform } = &release.id;
+        // Stages that the clock opens later only make fewer releases necessary.
+        let signed_at = self.clock.head.unwrap_or(UtcTime::EPOCH);
+        self.channels_of(product).any(|(channel, policy)| {
+            let mut newer = policy.offers.iter().filter(|offer| offer.version > *version);
+            let supersedes = |offer: &Offer| {
+                let build = self.release(product, &offer.version, platform);
+                policy.is_good(offer, signed_at) && build.is_some_and(|build| build.channels.contains(channel))
+            };
+            policy.offer(version).is_some_and(|offer| policy.is_active(offer)) && !newer.any(supersedes)
+        })
     }
 
     /// The build of `version` of `product` that runs on `platform`. A build for exactly that platform is preferred over

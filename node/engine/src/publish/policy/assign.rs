@@ -72,6 +72,7 @@ impl PolicyEditor<'_> {
             )));
         }
         self.policy.assigned_to.retain(|selector| !from.contains(selector));
+        self.needs_confirmation = true;
         if self.policy.assigned_to.is_empty() {
             self.policy.instead_of.clear();
         }

@@ -17,7 +17,7 @@ use crate::io::CommandRefusal;
 use crate::metadata::catalog::CatalogView;
 
 /// The halt threshold of a new channel.
-pub(super) const DEFAULT_HALT: HaltThreshold = HaltThreshold { failures_percent: 20, min_reports: 5, silence_s: None };
+pub(crate) const DEFAULT_HALT: HaltThreshold = HaltThreshold { failures_percent: 20, min_reports: 5, silence_s: None };
 /// Number of offers above which a seed drops superseded ones. Well below [`MAX_OFFERS`], where a publication drops them
 /// without knowing which ones machines are trying.
 pub(crate) const OFFERS_SOFT_LIMIT: usize = MAX_OFFERS / 2;

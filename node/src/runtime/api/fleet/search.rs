@@ -10,7 +10,7 @@ use semver::Version;
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::node_status::ProductRecord;
 use updraft_protocol::peer::PeerId;
-use updraft_protocol::rollout::ChannelPolicy;
+use updraft_protocol::rollout::{ChannelPolicy, MachineSelector};
 use updraft_protocol::time::UtcTime;
 
 use super::matches_name;
@@ -70,6 +70,8 @@ struct FleetFilter<'a> {
     words: Vec<String>,
     /// The id of the wanted machine, if the request names a known machine by its full id.
     peer: Option<PeerId>,
+    /// The label filter, if it has an `and` or an `except`.
+    selector: Option<MachineSelector>,
 }
 
 impl<'a> FleetSnapshot<'a> {
@@ -79,7 +81,8 @@ impl<'a> FleetSnapshot<'a> {
         let words = request.search.iter().flat_map(|words| words.split_whitespace()).map(str::to_lowercase).collect();
         let peer = request.name.as_ref().and_then(|name| name.parse::<PeerId>().ok());
         let peer = peer.filter(|peer| self.known.contains_key(peer));
-        let filter = FleetFilter { request, words, peer };
+        let selector = request.label.as_ref().and_then(|text| text.parse().ok()).filter(MachineSelector::is_compound);
+        let filter = FleetFilter { request, words, peer, selector };
         let mut found: Vec<MachineMatch<'a>> =
             self.known.iter().filter_map(|(peer, node)| self.find(peer, node, &filter)).collect();
         let matching = found.len() as u64;
@@ -160,6 +163,9 @@ impl FleetFilter<'_> {
     /// Whether a machine matches the filter, ignoring its products.
     fn matches_machine(&self, peer: &PeerId, node: &NodeRecord) -> bool {
         let has_label = |wanted: &String| {
+            if let Some(selector) = &self.selector {
+                return selector.includes(&node.status.labels);
+            }
             let (key, value) =
                 wanted.split_once('=').map_or((wanted.as_str(), None), |(key, value)| (key, Some(value)));
             node.status.labels.get(key).is_some_and(|found| value.is_none_or(|value| found.as_str() == value))

@@ -91,6 +91,8 @@ fn machines_are_found_by_what_they_are() {
         (all(), 10, 20),
         (FleetRequest { label: some("site=berlin"), ..all() }, 5, 10),
         (FleetRequest { label: some("site"), ..all() }, 10, 20),
+        (FleetRequest { label: some("all except site=berlin"), ..all() }, 5, 10),
+        (FleetRequest { label: some("site=berlin and ring=lab"), ..all() }, 0, 0),
         (FleetRequest { label: some("ring=lab"), ..all() }, 0, 0),
         (FleetRequest { ticket: "acme".parse().ok(), ..all() }, 3, 6),
         (FleetRequest { name: some("kiosk-3"), ..all() }, 1, 2),
