@@ -7,7 +7,7 @@ const SOURCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src");
 const ENGINE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/engine/src");
 
 /// The folders of the engine. Each may import only those before it.
-const FOLDERS: [&str; 8] = ["io", "metadata", "peers", "transfer", "install", "publish", "fleet", "engine"];
+const FOLDERS: [&str; 9] = ["io", "metadata", "peers", "transfer", "install", "publish", "fleet", "failover", "engine"];
 
 /// The shells. Each applies effects and depends on no other. `runtime` connects them, and `cli` is above it.
 const SHELLS: [&str; 12] = [

@@ -33,8 +33,8 @@ use crate::fleet::devices::DeviceRegistry;
 use crate::install::maintenance::OwnWindows;
 use crate::install::{Recovered, Subscription, SubscriptionSpec};
 use crate::io::{
-    DeviceInput, Effect, EventKind, Input, LiveSettings, MembershipRecord, NodeEvent, Now, PeerBan, SavedState,
-    SwarmEffect,
+    DeviceInput, Effect, EventKind, Input, LeaseStatus, LiveSettings, MembershipRecord, NodeEvent, Now, PeerBan,
+    SavedState, SwarmEffect,
 };
 use crate::metadata::catalog::{Catalog, CatalogError};
 use crate::metadata::memory::MetadataMemory;
@@ -151,6 +151,7 @@ pub struct Engine {
     resign_requested_ms: Option<u64>,
     resign_after_s: i64,
     startup_sync: StartupSync,
+    lease: LeaseStatus,
     /// Bytes received so far of the wanted artifacts; `None` if no artifact is wanted. `progress_ms` is the time at
     /// which this count last changed. `seek_at_ms` is the time at which a stalled download makes the node connect to a
     /// seed.
@@ -243,6 +244,7 @@ impl Engine {
             // Hashed, because other peers see it and must not learn the random seed.
             instance: Digest::of(&config.random_seed.to_be_bytes()).prefix_u64(),
             startup_sync,
+            lease: LeaseStatus::Held,
             awaited_bytes: None,
             progress_ms: now.mono_ms,
             seek_at_ms: now.mono_ms,
@@ -338,6 +340,7 @@ impl Engine {
             Input::Granted(signed) => self.granted(signed, now),
             Input::Revoked(entries) => self.on_revoked(None, entries, now),
             Input::TurnSaved(number) => self.turn_saved(number, now),
+            Input::Lease(status) => self.lease_changed(status, now),
             Input::Push(input) => self.push_input(input, now),
             Input::WebSeedFailed { seed, artifact, block, reason } => {
                 self.web_seed_failed(&seed, &artifact, block, &reason, now);

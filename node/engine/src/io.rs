@@ -35,7 +35,7 @@ pub use self::command::OperatorCommand;
 pub use self::device::{DeviceInput, DeviceKey, DeviceRecord, DeviceReport};
 pub use self::effect::{Effect, LearnedFacts, MembershipRecord, PeerBan, SaveItem, SecurityFloor, StoreEffect};
 pub use self::event::{EventKind, HistoryRow, NodeEvent};
-pub use self::input::{Input, Now, SavedState};
+pub use self::input::{Input, LeaseStatus, Now, SavedState};
 pub use self::install::{
     FailureCause, HoldChange, HookContext, HookDeferral, InstallEffect, InstallResponse, StepFailure, TreeDamage,
     TreeInspection,

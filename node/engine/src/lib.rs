@@ -16,9 +16,11 @@
 //! | [`install`] | whether a release may be installed, each step of the install, and rollback |
 //! | [`publish`] | what a seed may publish, and releases that are pushed to it |
 //! | [`fleet`] | what the nodes report, and whether a rollout advances or halts for it |
+//! | [`failover`] | which of the seeds that share a bucket is the leader |
 //! | `engine` | the features that need several of these folders, such as admission and rolling updates |
 
 mod engine;
+pub mod failover;
 pub mod fleet;
 pub mod install;
 pub mod io;

@@ -94,7 +94,7 @@ pub(super) async fn launch_or_stand_by(
         ));
         service::notify_ready();
         tokio::select! {
-            promoted = stand_by(config, &leader) => promoted.map_err(StartError::from)?,
+            promoted = stand_by(config) => promoted.map_err(StartError::from)?,
             () = signals.recv() => return Ok(None),
         }
         output.note(format_args!("failover: the leader {} timed out, so this seed takes over", leader.leader.name));

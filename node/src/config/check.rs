@@ -15,7 +15,7 @@ const MAX_WINDOWS: usize = 32;
 /// Minimum of `gone_after`, so that a machine that reconnects after an interruption does not count as gone.
 const MIN_GONE_AFTER_S: i64 = 60;
 /// Minimum of `take_over_after`, so that a restart of the leader does not cause a failover.
-const MIN_FAILOVER_TIMEOUT: Duration = Duration::from_secs(60);
+const MIN_FAILOVER_TIMEOUT: Duration = Duration::from_millis(crate::engine::failover::MIN_TAKEOVER_TIMEOUT_MS);
 
 /// Validates the merged settings, whatever their source.
 pub(super) fn check(config: &NodeConfig) -> Result<(), String> {

@@ -293,18 +293,13 @@ impl Bucket {
         bytes: &Bytes,
         expected: Option<&str>,
     ) -> Result<Option<String>, BucketError> {
-        let (condition, etag) = expected.map_or((IF_NONE_MATCH, "*"), |etag| (IF_MATCH, etag));
         let (mut delays, mut is_in_doubt) = (RETRY_DELAYS.iter().cycle(), false);
         loop {
-            let sent = match self.put_request(path, bytes) {
-                Ok(request) => self.send_once(&request.with(condition.clone(), etag)).await,
-                Err(error) => Err(error),
-            };
-            match sent {
-                Ok(BucketResponse { status, etag: Some(etag), .. }) if status.is_success() => return Ok(Some(etag)),
+            match self.replace_once(path, bytes, expected).await {
+                Ok(Some(etag)) => return Ok(Some(etag)),
                 // A refusal is final only if no earlier attempt can have been applied.
                 Err(BucketError::Refused(reason)) if !is_in_doubt => return Err(BucketError::Refused(reason)),
-                Ok(_) => {}
+                Ok(None) => {}
                 Err(_) => is_in_doubt = true,
             }
             match self.read(path, MAX_REPLACED_BYTES).await {
@@ -314,6 +309,19 @@ impl Bucket {
                 _ => tokio::time::sleep(*delays.next().expect("it has no end")).await,
             }
         }
+    }
+
+    /// Sends the conditional write of [`Self::replace`] once. Returns the new `ETag`. After `None`, only the file's
+    /// contents say who wrote it.
+    pub(crate) async fn replace_once(
+        &self,
+        path: &str,
+        bytes: &Bytes,
+        expected: Option<&str>,
+    ) -> Result<Option<String>, BucketError> {
+        let (condition, etag) = expected.map_or((IF_NONE_MATCH, "*"), |etag| (IF_MATCH, etag));
+        let response = self.send_once(&self.put_request(path, bytes)?.with(condition, etag)).await?;
+        Ok(response.etag.filter(|_| response.status.is_success()))
     }
 
     /// Tests conditional writes on the file `path`. Fails if the store ignores their preconditions, because two seeds

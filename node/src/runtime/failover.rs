@@ -1,12 +1,9 @@
-//! Leader election and failover between seeds that share a bucket.
+//! Failover between seeds that share a bucket. The engine's [`failover`](crate::engine::failover) decides, and this
+//! module makes its requests.
 //!
-//! The bucket holds the repository, in the layout of a web seed, and an encrypted backup of the leader. The backup is
-//! the lease: the seed that replaced it last is the leader, and a conditional write lets a seed replace it only if no
-//! other seed has done so since. A seed renews the lease before it publishes anything (fencing). So a deposed leader
-//! finds out before anybody sees what it signed, and two seeds never publish conflicting metadata.
-//!
-//! A backup contains the metadata set that is about to be published. If the leader dies before publishing it, the next
-//! leader publishes the same bytes.
+//! The bucket holds the repository, in the layout of a web seed, and an encrypted backup of the leader. A backup contains
+//! the metadata set that is about to be published. If the leader dies before publishing it, the next leader publishes
+//! the same bytes.
 
 use std::fmt;
 use std::io;
@@ -14,18 +11,18 @@ use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
-use tokio::sync::{Mutex, Notify, mpsc};
+use tokio::sync::{Mutex, Notify, mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 pub(super) use self::backup::has_key;
-use self::backup::{BackupArchive, BackupKey, LeaderInfo, SeedBackup};
+use self::backup::{BackupArchive, BackupKey, LeaderInfo, SeedBackup, versions};
 pub(super) use self::election::open;
-use self::election::versions;
+use self::election::{POSITION_KEY, signed_set};
 pub(crate) use self::election::{import_key, stand_by, take_over};
 use self::publication::BucketUpload;
 use super::api::calls::{CallHandler, failure};
@@ -37,7 +34,8 @@ use crate::common::tasks::blocking;
 use crate::config::bucket::BucketAddress;
 use crate::control::messages::{ErrorBody, ProgressPhase, RequestProgress};
 use crate::control::reply::ReplySender;
-use crate::engine::io::Input;
+use crate::engine::failover::{BackupStamp, BucketFailure, BucketLease, LeaseError, LeaseStep, StoredBackup};
+use crate::engine::io::{Input, LeaseStatus, Now};
 use crate::mirror::bucket::{Bucket, BucketError};
 use crate::mirror::{self, MirrorFilter, MirrorTarget as _};
 use crate::store::SignedSet;
@@ -55,8 +53,6 @@ const BACKUP_PATH: &str = "seed/backup";
 /// previous one, which another seed may be about to read.
 const ARCHIVES_DIR: &str = "seed/archives";
 const MAX_BACKUP_BYTES: u64 = 1024 * 1024 * 1024;
-/// Interval between two backups, which show a standby that the leader is alive.
-const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
 const ARCHIVE_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// Interval between two attempts to bring the bucket up to date.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
@@ -97,13 +93,20 @@ impl From<BucketError> for FailoverError {
     }
 }
 
+impl From<BucketError> for BucketFailure {
+    fn from(error: BucketError) -> Self {
+        match error {
+            BucketError::Refused(reason) => Self::Refused(reason),
+            BucketError::NoResponse(reason) => Self::NoResponse(reason),
+        }
+    }
+}
+
 /// Another seed that holds the lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OtherLeader {
     pub leader: LeaderInfo,
     pub address: BucketAddress,
-    /// The `ETag` of the leader's last backup.
-    etag: String,
 }
 
 impl fmt::Display for OtherLeader {
@@ -119,7 +122,6 @@ struct BackupWriter {
     storage: NodeStorage,
     key: BackupKey,
     data_dir: PathBuf,
-    id: u64,
     name: String,
     /// The most recent database snapshot, which backups build on; `None` until one is written.
     archive: Arc<std::sync::Mutex<Option<Arc<BackupArchive>>>>,
@@ -127,47 +129,97 @@ struct BackupWriter {
 
 impl BackupWriter {
     /// Builds an encrypted backup of the current state.
-    async fn backup(&self, signed: &Arc<SignedSet>) -> Result<Bytes, FailoverError> {
+    async fn backup(&self, stamp: BackupStamp, signed: &Arc<SignedSet>) -> Result<Bytes, FailoverError> {
         let (writer, signed) = (self.clone(), Arc::clone(signed));
         let making = blocking(move || {
-            let leader = LeaderInfo { id: writer.id, name: writer.name.clone(), at: wall_clock() };
-            let archive = lock(&writer.archive).clone();
-            let backup = SeedBackup::of(&writer.storage, &writer.data_dir, leader, &signed, archive.as_deref())?;
-            writer.key.encrypt(&backup).map(Bytes::from)
+            let Self { storage, key, data_dir, name, archive } = &writer;
+            let archive = lock(archive).clone();
+            key.encrypt(&SeedBackup::of(storage, data_dir, name, stamp, &signed, archive.as_deref())?).map(Bytes::from)
         });
         making.await
     }
 }
 
-/// The last backup that this seed wrote.
-#[derive(Debug)]
-struct LastBackup {
-    /// The backup's `ETag`; `None` if it was deleted from the bucket.
-    etag: Option<String>,
-    signed: Arc<SignedSet>,
+/// The clock of an election and its lease, which begin before the runtime.
+#[derive(Debug, Clone, Copy)]
+struct LeaseClock(Instant);
+
+impl LeaseClock {
+    fn start() -> Self {
+        Self(Instant::now())
+    }
+
+    fn now(self) -> Now {
+        Now { wall: wall_clock(), mono_ms: u64::try_from(self.0.elapsed().as_millis()).unwrap_or(u64::MAX) }
+    }
+
+    fn until(self, at_ms: u64) -> Duration {
+        Duration::from_millis(at_ms).saturating_sub(self.0.elapsed())
+    }
 }
+
+type LeaseWaiter = oneshot::Sender<Result<(), LeaseError>>;
+type LeaseState = BucketLease<Arc<SignedSet>, LeaseWaiter>;
 
 /// The leader's lease on its bucket.
 #[derive(Debug)]
 pub(super) struct LeaderLease {
+    state: std::sync::Mutex<LeaseState>,
+    /// Notified after a change of `state` that may make a request due.
+    changed: Notify,
+    status: watch::Sender<LeaseStatus>,
+    clock: LeaseClock,
     writer: BackupWriter,
     address: BucketAddress,
     bucket: Arc<Bucket>,
-    heartbeat: Duration,
-    last_backup: Mutex<LastBackup>,
     /// Held while the repository is copied to the bucket.
     sync_lock: Mutex<()>,
     /// Whether the bucket serves the most recently signed metadata set.
     is_synced: AtomicBool,
     /// The previous leader, if the failover has not been reported yet.
     predecessor: Option<LeaderInfo>,
-    /// Notified to make the leader write its next backup before the heartbeat is due.
-    backup_due: Notify,
+    /// The other seed whose backup was read last.
+    last_writer: std::sync::Mutex<Option<LeaderInfo>>,
     lost: CancellationToken,
     stop: CancellationToken,
+    /// Cancelled after the final backup of a stopping node.
+    closed: CancellationToken,
 }
 
 impl LeaderLease {
+    fn new(
+        state: LeaseState,
+        clock: LeaseClock,
+        writer: BackupWriter,
+        address: BucketAddress,
+        bucket: Arc<Bucket>,
+        predecessor: Option<LeaderInfo>,
+        stop: CancellationToken,
+    ) -> Self {
+        let (changed, sync_lock, is_synced, last_writer, lost, closed) = Default::default();
+        let (status, state) = (watch::Sender::new(state.status()), state.into());
+        Self {
+            state,
+            changed,
+            status,
+            clock,
+            writer,
+            address,
+            bucket,
+            sync_lock,
+            is_synced,
+            predecessor,
+            last_writer,
+            lost,
+            stop,
+            closed,
+        }
+    }
+
+    pub(super) fn status(&self) -> LeaseStatus {
+        self.status.borrow().clone()
+    }
+
     /// Returns a token that is cancelled when this seed loses the lease to another seed.
     pub(super) fn lost(&self) -> CancellationToken {
         self.lost.clone()
@@ -186,36 +238,119 @@ impl LeaderLease {
 
     /// Renews the lease by writing a backup. After `Ok`, any later leader starts with all of this seed's current state.
     pub(super) async fn renew(&self) -> Result<(), FailoverError> {
-        self.write_backup(None).await
+        self.wait_for(LeaseState::renew).await
     }
 
-    /// Writes a backup that contains `signed`, the metadata set about to be published. With `None`, the backup contains
-    /// the same metadata set as the previous backup.
-    async fn write_backup(&self, signed: Option<&Arc<SignedSet>>) -> Result<(), FailoverError> {
-        let mut last = self.last_backup.lock().await;
-        let mut signed = Arc::clone(signed.unwrap_or(&last.signed));
-        loop {
-            let bytes = self.writer.backup(&signed).await?;
-            if let Some(etag) = self.bucket.replace(BACKUP_PATH, &bytes, last.etag.as_deref()).await? {
-                *last = LastBackup { etag: Some(etag), signed };
-                return Ok(());
+    /// Writes a backup that contains `signed`, the metadata set about to be published.
+    async fn commit(&self, signed: &Arc<SignedSet>) -> Result<(), FailoverError> {
+        self.wait_for(|state, waiter| state.commit(versions(signed), Arc::clone(signed), waiter)).await
+    }
+
+    async fn wait_for(&self, request: impl FnOnce(&mut LeaseState, LeaseWaiter)) -> Result<(), FailoverError> {
+        let (waiter, result) = oneshot::channel();
+        self.update(|state| request(state, waiter));
+        let result = self.closed.run_until_cancelled(result).await.and_then(Result::ok);
+        match (result, lock(&self.last_writer).clone()) {
+            (Some(Ok(())), _) => Ok(()),
+            (Some(Err(LeaseError::Lost)), Some(leader)) => {
+                Err(FailoverError::NotLeader(Box::new(OtherLeader { leader, address: self.address.clone() })))
             }
-            let Some(found) = self.bucket.read(BACKUP_PATH, MAX_BACKUP_BYTES).await? else {
-                last.etag = None;
-                continue;
-            };
-            let (key, etag) = (self.writer.key.clone(), found.etag);
-            let backup: SeedBackup = blocking(move || key.decrypt(&found.bytes)).await?;
-            if backup.holder.id != self.writer.id {
-                self.lost.cancel();
-                let (leader, address) = (backup.holder.clone(), self.address.clone());
-                return Err(FailoverError::NotLeader(Box::new(OtherLeader { leader, address, etag })));
+            (Some(Err(error)), _) => Err(FailoverError::Failed(error.to_string())),
+            (None, _) => Err(FailoverError::Failed("the node is stopping".to_owned())),
+        }
+    }
+
+    /// Changes the state of the lease, and wakes all that wait for the change.
+    fn update(&self, change: impl FnOnce(&mut LeaseState)) {
+        let mut state = lock(&self.state);
+        change(&mut state);
+        for (waiter, result) in state.take_results() {
+            // The caller may have given up.
+            let _ = waiter.send(result);
+        }
+        self.status.send_if_modified(|status| std::mem::replace(status, state.status()) != *status);
+        self.changed.notify_one();
+    }
+
+    /// Records that the metadata set on disk is the newest one. Blocks on the disk.
+    pub(super) fn confirm(&self) {
+        match signed_set(&self.writer.storage) {
+            Ok(signed) => self.update(|state| state.confirm(versions(&signed), Arc::new(signed), self.clock.now())),
+            Err(error) => tracing::error!(%error, "the confirmed metadata cannot be read; restart the seed"),
+        }
+    }
+
+    /// Makes the requests of the lease, and reports its status to the engine, until the node has stopped or another seed
+    /// has taken over.
+    pub(super) async fn keep(self: Arc<Self>, event_loop: EventLoop) {
+        let mut status = self.status.subscribe();
+        status.mark_changed();
+        let reporting = async {
+            while status.changed().await.is_ok() {
+                let status = status.borrow_and_update().clone();
+                // A stopping node signs nothing more.
+                let _ = event_loop.input(Input::Lease(status)).await;
             }
-            // An earlier request of this seed arrived late. Others may have seen the set in it by now.
-            if versions(&backup.signed) > versions(&signed) {
-                signed = Arc::new(backup.signed.clone());
+        };
+        let requesting = async {
+            while !self.lost.is_cancelled() {
+                self.step().await;
             }
-            last.etag = Some(etag);
+        };
+        self.closed.run_until_cancelled(async { tokio::join!(reporting, requesting) }).await;
+    }
+
+    async fn step(&self) {
+        let (step, before) = {
+            let mut state = lock(&self.state);
+            (state.poll(self.clock.now()), state.position())
+        };
+        match step {
+            LeaseStep::Write { stamp, set, expected, is_repair } => {
+                if is_repair {
+                    tracing::warn!(
+                        "the backup in the bucket was deleted or replaced by an older one; writing it again"
+                    );
+                    *lock(&self.writer.archive) = None;
+                    self.is_synced.store(false, Ordering::Relaxed);
+                }
+                let response = match self.writer.backup(stamp, &set).await {
+                    Ok(bytes) => self.bucket.replace_once(BACKUP_PATH, &bytes, expected.as_deref()).await,
+                    Err(error) => Err(BucketError::Refused(error.to_string())),
+                };
+                if let Err(error) = &response {
+                    tracing::warn!(%error, "the backup in the bucket is not up to date");
+                }
+                self.update(|state| state.on_written(response.map_err(Into::into), self.clock.now()));
+            }
+            LeaseStep::Read => {
+                let response = self.read_backup().await.map_err(Into::into);
+                self.update(|state| state.on_read(response, self.clock.now()));
+            }
+            LeaseStep::WaitUntil(at_ms) => drop(timeout(self.clock.until(at_ms), self.changed.notified()).await),
+            LeaseStep::StepDown => self.lost.cancel(),
+        }
+        if lock(&self.state).position() != before {
+            self.save_position().await;
+        }
+    }
+
+    async fn read_backup(&self) -> Result<Option<StoredBackup<()>>, BucketError> {
+        let Some(found) = self.bucket.read(BACKUP_PATH, MAX_BACKUP_BYTES).await? else { return Ok(None) };
+        let key = self.writer.key.clone();
+        let backup = blocking(move || key.decrypt::<SeedBackup>(&found.bytes)).await;
+        let backup = backup.map_err(|error| BucketError::Refused(error.to_string()))?;
+        if !lock(&self.state).is_writer_of(&backup.stamp()) {
+            *lock(&self.last_writer) = Some(backup.holder.clone());
+        }
+        Ok(Some(StoredBackup { etag: found.etag, stamp: backup.stamp(), contents: () }))
+    }
+
+    /// Saves the position of the last backup, so that a later run recognises older backups.
+    async fn save_position(&self) {
+        let (state, fact) = (self.writer.storage.state.clone(), (self.address.clone(), lock(&self.state).position()));
+        if let Err(error) = blocking(move || state.put_fact(POSITION_KEY, &fact)).await {
+            tracing::warn!(%error, "the position of the last backup could not be saved");
         }
     }
 
@@ -266,11 +401,9 @@ impl LeaderLease {
         }
     }
 
-    /// Keeps the bucket up to date, until the node stops or another seed has taken over.
+    /// Keeps the archives and the repository in the bucket up to date, until the node stops or another seed has taken over.
     pub(super) async fn run(self: Arc<Self>, event_loop: EventLoop) {
-        let work = async {
-            tokio::join!(self.heartbeat_loop(), self.archive_loop(), self.sync_loop(), self.refill(&event_loop))
-        };
+        let work = async { tokio::join!(self.archive_loop(), self.sync_loop(), self.refill(&event_loop)) };
         tokio::select! {
             _ = work => {}
             () = self.stop.cancelled() => {}
@@ -278,21 +411,9 @@ impl LeaderLease {
         }
     }
 
-    async fn heartbeat_loop(&self) {
-        while !self.lost.is_cancelled() {
-            if let Err(error) = self.renew().await {
-                tracing::warn!(%error, "the backup in the bucket is not up to date");
-            }
-            // Limits the rate of backups when many machines join in a row.
-            let min_delay = self.heartbeat / 5;
-            sleep(min_delay).await;
-            let _ = timeout(self.heartbeat.saturating_sub(min_delay), self.backup_due.notified()).await;
-        }
-    }
-
     /// Requests an early backup after a machine has joined, so that any later leader knows the machine.
     pub(super) fn on_machine_joined(&self) {
-        self.backup_due.notify_one();
+        self.update(LeaseState::back_up_soon);
     }
 
     async fn archive_loop(&self) {
@@ -326,8 +447,9 @@ impl LeaderLease {
     /// Keeps uploading the files of the latest metadata set that the bucket lacks, and retries after failures.
     async fn sync_loop(&self) {
         while !self.lost.is_cancelled() {
-            if !self.is_synced.swap(true, Ordering::Relaxed) {
-                let signed = Arc::clone(&self.last_backup.lock().await.signed);
+            // An unconfirmed set may be older than the one that the bucket serves.
+            if self.status() != LeaseStatus::Unconfirmed && !self.is_synced.swap(true, Ordering::Relaxed) {
+                let signed = Arc::clone(lock(&self.state).committed());
                 let synced = self.copy(&BucketUpload::new(self, &signed, true), &Arc::default()).await;
                 if let Err(error) = synced {
                     tracing::warn!(%error, "the bucket does not have the whole repository yet");
@@ -357,7 +479,7 @@ impl LeaderLease {
     pub(super) async fn explains_second_seed(&self, head: Option<u64>) -> bool {
         match self.renew().await {
             Ok(()) => {
-                let newest = versions(&self.last_backup.lock().await.signed).1;
+                let newest = versions(lock(&self.state).committed()).1;
                 head.is_some_and(|head| head <= newest)
             }
             // This node steps down for the new leader.
@@ -371,6 +493,7 @@ impl LeaderLease {
         if !self.lost.is_cancelled() && !matches!(timeout(SHUTDOWN_TIMEOUT, self.renew()).await, Ok(Ok(()))) {
             tracing::warn!("the last backup could not be written to the bucket; it follows when this seed runs again");
         }
+        self.closed.cancel();
     }
 }
 

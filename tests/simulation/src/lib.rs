@@ -5,11 +5,13 @@
 //! | `simulator`, [`piece_store`] | virtual time, links and stores for the next two |
 //! | [`virtual_network`] | many engines |
 //! | [`swarm_model`], [`swarm_scenarios`] | many download schedulers |
+//! | [`seed_group`] | seeds that share a bucket |
 //! | [`repository`], [`disk`] | signed metadata, right and wrong; an engine that starts with it |
 
 pub mod disk;
 pub mod piece_store;
 pub mod repository;
+pub mod seed_group;
 mod simulator;
 pub mod swarm_model;
 pub mod swarm_scenarios;

@@ -1,6 +1,7 @@
 //! The decisions of a node, without a network or a disk: engines in virtual time.
 
 mod assigned;
+mod failover;
 mod members;
 mod memory;
 mod model;

@@ -75,6 +75,20 @@ pub struct SavedState {
     pub is_copy: bool,
 }
 
+/// The state of a seed's lease on its bucket. A seed without a bucket always holds its lease.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum LeaseStatus {
+    Held,
+    /// The bucket does not respond, for this reason.
+    Unreachable(String),
+    /// The bucket refuses requests, for this reason.
+    Refused(String),
+    /// The bucket lost its backup, so metadata may have been signed that this seed lacks.
+    Unconfirmed,
+    /// Another seed has taken over.
+    Lost,
+}
+
 /// Anything that can happen to a node.
 #[derive(Debug, Clone)]
 pub enum Input {
@@ -157,6 +171,8 @@ pub enum Input {
     Revoked(Vec<Signed>),
     /// The `StoreEffect::SaveTurn` with this sequence number has reached the disk.
     TurnSaved(u64),
+    /// The state of this seed's lease has changed.
+    Lease(LeaseStatus),
     /// The result of a step that a push waited for.
     Push(PushInput),
     /// The installer has finished an install step in `directory`.

@@ -312,7 +312,8 @@ impl Runtime {
         warnings.extend(self.write_error.get().or_else(|| self.installs.write_error()));
         warnings.extend(self.installs.gc_errors());
         warnings.extend(self.notifier.errors());
-        warnings.extend(self.event_loop.lease.as_ref().and_then(|lease| lease.last_error()));
+        let bucket_error = self.event_loop.lease.as_ref().and_then(|lease| lease.last_error());
+        warnings.extend(bucket_error.filter(|error| !warnings.iter().any(|warning| warning.contains(error))));
         warnings.extend(self.engine.subscriptions().iter().filter_map(Subscription::left_behind));
         if self.config.role == NodeRole::Seed {
             warnings.extend(self.pause_warnings());

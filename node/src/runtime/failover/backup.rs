@@ -9,6 +9,7 @@ use data_encoding::HEXLOWER;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::time::UtcTime;
 use zeroize::{Zeroize as _, Zeroizing};
@@ -17,9 +18,10 @@ use super::{ARCHIVES_DIR, FailoverError};
 use crate::common::atomic;
 use crate::common::bounded;
 use crate::config::CONFIG_NAME;
+use crate::engine::failover::{BackupPosition, BackupStamp, SetVersions};
 use crate::platform::{access, file};
 use crate::publisher::keys::KeyStore;
-use crate::runtime::startup::open::{NodeStorage, OpenError};
+use crate::runtime::startup::open::{NodeStorage, OpenError, wall_clock};
 use crate::store::state::StateDb;
 use crate::store::{SignedSet, Store};
 
@@ -49,6 +51,10 @@ pub struct LeaderInfo {
 pub(super) struct SeedBackup {
     pub(super) repository: Digest,
     pub(super) holder: LeaderInfo,
+    #[serde(default)]
+    position: Option<BackupPosition>,
+    #[serde(default)]
+    is_unconfirmed: bool,
     /// The contents of the key files and the configuration file, by their paths in the data directory.
     files: BTreeMap<String, String>,
     /// All versions of the root metadata, oldest first.
@@ -132,12 +138,26 @@ fn failed(path: &Path, error: &io::Error) -> FailoverError {
     FailoverError::Failed(format!("{}: {}", path.display(), access::explain(path, error)))
 }
 
+/// Returns the root version and the timestamp version of a metadata set.
+pub(super) fn versions(signed: &SignedSet) -> SetVersions {
+    let roots = signed.keys().filter_map(|name| name.strip_suffix(".root.json")?.parse().ok());
+    let timestamp = signed.get("timestamp.json").and_then(|text| serde_json::from_str::<Value>(text).ok());
+    let version = timestamp.and_then(|timestamp| timestamp.get("signed")?.get("version")?.as_u64());
+    (roots.max().unwrap_or(0), version.unwrap_or(0))
+}
+
 impl SeedBackup {
+    pub(super) fn stamp(&self) -> BackupStamp {
+        let (position, is_unconfirmed) = (self.position, self.is_unconfirmed);
+        BackupStamp { run: self.holder.id, versions: versions(&self.signed), position, is_unconfirmed }
+    }
+
     /// Collects the contents of a backup. Does blocking disk I/O.
     pub(super) fn of(
         storage: &NodeStorage,
         data_dir: &Path,
-        leader: LeaderInfo,
+        name: &str,
+        stamp: BackupStamp,
         signed: &SignedSet,
         archive: Option<&BackupArchive>,
     ) -> Result<Self, FailoverError> {
@@ -154,7 +174,10 @@ impl SeedBackup {
         let roots = (1..).map_while(root).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
         let (files, roots) = (read_files(data_dir)?, roots.collect());
         let (signed, archive) = (signed.clone(), archive.map(|archive| archive.path.clone()));
-        Ok(Self { repository: storage.repository, holder: leader, files, roots, signed, archive, gone, rows })
+        let BackupStamp { run, position, is_unconfirmed, .. } = stamp;
+        let (repository, holder) =
+            (storage.repository, LeaderInfo { id: run, name: name.to_owned(), at: wall_clock() });
+        Ok(Self { repository, holder, position, is_unconfirmed, files, roots, signed, archive, gone, rows })
     }
 
     /// Restores the backup into a data directory. State that belongs to the machine, such as installed software and an

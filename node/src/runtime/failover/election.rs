@@ -1,68 +1,39 @@
-//! Acquiring the lease: a seed either was the leader already, or takes over.
+//! Runs the engine's [`LeaderElection`] against the bucket and the data directory.
 
 use std::sync::Arc;
 
-use serde_json::Value;
-use tokio::runtime::Handle;
-use tokio::sync::{Mutex, Notify};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::meta::MetaFile;
 
-use super::backup::{BackupKey, LeaderInfo, SeedBackup, no_randomness, save_key};
-use super::{
-    BACKUP_PATH, BackupWriter, FailoverError, HEARTBEAT_INTERVAL, LastBackup, LeaderLease, MAX_BACKUP_BYTES,
-    OtherLeader,
-};
+use super::backup::{BackupKey, LeaderInfo, SeedBackup, no_randomness, save_key, versions};
+use super::{BACKUP_PATH, BackupWriter, FailoverError, LeaderLease, LeaseClock, MAX_BACKUP_BYTES, OtherLeader};
 use crate::common::tasks::blocking;
 use crate::config::bucket::BucketAddress;
 use crate::config::{NodeConfig, NodeRole};
+use crate::engine::failover::{
+    BackupPosition, BucketLease, DirectoryState, DirectoryUpdate, ElectionStep, LeaderElection, LeaseClaim,
+    StoredBackup, TakeoverPolicy, heartbeat_interval_ms,
+};
 use crate::engine::metadata::catalog::load_view;
 use crate::engine::metadata::memory::MetadataMemory;
 use crate::engine::publish::signed::SignedMetadata;
-use crate::mirror::bucket::{Bucket, BucketObject};
+use crate::mirror::bucket::Bucket;
 use crate::runtime::startup::open::{NodeStorage, OpenError, wall_clock};
 use crate::store::SignedSet;
-use crate::store::state::StateError;
 
-/// Database keys of the bucket's address, this seed's last two run ids, and the previous leader.
+/// Database keys of the bucket's address, this seed's last two run ids, the position of its last backup, and the
+/// previous leader.
 const ADDRESS_KEY: &str = "bucket";
 const RUN_IDS_KEY: &str = "in_charge";
+pub(super) const POSITION_KEY: &str = "backup_position";
 const PREDECESSOR_KEY: &str = "taken_from";
 /// The file that is written to test whether the store supports conditional writes.
 const PROBE_PATH: &str = "seed/test";
 
-/// The condition under which this seed may take the lease from another one.
-#[derive(Debug, Clone)]
-enum TakeoverMode {
-    Never,
-    /// Take over automatically, but only if the leader's last backup still has this `ETag`.
-    Standby(String),
-    /// The operator has ordered the takeover.
-    Forced,
-}
-
-impl TakeoverMode {
-    fn permits(&self, etag: &str) -> bool {
-        match self {
-            Self::Never => false,
-            Self::Standby(last) => last == etag,
-            Self::Forced => true,
-        }
-    }
-}
-
-/// Returns the root version and the timestamp version of a metadata set. Higher means newer.
-pub(super) fn versions(signed: &SignedSet) -> (u64, u64) {
-    let roots = signed.keys().filter_map(|name| name.strip_suffix(".root.json")?.parse().ok());
-    let timestamp = signed.get("timestamp.json").and_then(|text| serde_json::from_str::<Value>(text).ok());
-    let version = timestamp.and_then(|timestamp| timestamp.get("signed")?.get("version")?.as_u64());
-    (roots.max().unwrap_or(0), version.unwrap_or(0))
-}
-
 /// Loads the current metadata set from a data directory.
-fn signed_set(storage: &NodeStorage) -> Result<SignedSet, OpenError> {
+pub(super) fn signed_set(storage: &NodeStorage) -> Result<SignedSet, OpenError> {
     let read = |name: &str| storage.read_metadata(name);
     let target = |sha256: &Digest| storage.read_target(sha256);
     let view = load_view(storage.repository, None, &read, &target, MetadataMemory::default(), wall_clock())?;
@@ -105,7 +76,7 @@ pub(in crate::runtime) async fn open(
     config: &NodeConfig,
     stop: &CancellationToken,
 ) -> Result<(NodeStorage, Option<LeaderLease>), FailoverError> {
-    Box::pin(acquire(config, TakeoverMode::Never, stop)).await
+    Box::pin(acquire(config, TakeoverPolicy::Never, stop)).await
 }
 
 fn no_bucket() -> FailoverError {
@@ -130,175 +101,216 @@ pub(crate) async fn import_key(config: &NodeConfig, text: &str) -> Result<(), Fa
 /// Forces a failover: makes this seed the leader, and creates its data directory if needed. The seed can then be
 /// started.
 pub(crate) async fn take_over(config: &NodeConfig) -> Result<(), FailoverError> {
-    let (_, lease) = Box::pin(acquire(config, TakeoverMode::Forced, &CancellationToken::new())).await?;
+    let (_, lease) = Box::pin(acquire(config, TakeoverPolicy::Forced, &CancellationToken::new())).await?;
     lease.map(drop).ok_or_else(no_bucket)
 }
 
 /// Waits until the leader has sent no heartbeat for `take_over_after`, then takes over. Never returns if that setting
 /// is absent.
-pub(crate) async fn stand_by(config: &NodeConfig, other: &OtherLeader) -> Result<(), FailoverError> {
-    let Some(timeout) = config.take_over_after else { return std::future::pending().await };
-    let bucket = Bucket::open(&other.address, &config.data_dir)?;
-    let (mut etag, mut since, mut last_error) = (other.etag.clone(), Instant::now(), String::new());
-    loop {
-        sleep((timeout / 4).min(HEARTBEAT_INTERVAL)).await;
-        match bucket.etag(BACKUP_PATH).await {
-            Ok(Some(now)) if now == etag => {}
-            Ok(now) => (etag, since) = (now.unwrap_or_default(), Instant::now()),
-            // Either seed may be the one that is cut off, so the wait starts again.
-            Err(error) => {
-                since = Instant::now();
-                let reason = error.to_string();
-                if reason != last_error {
-                    tracing::warn!("this standby cannot check the leader's heartbeat: {reason}");
-                    last_error = reason;
-                }
-            }
-        }
-        if since.elapsed() < timeout {
-            continue;
-        }
-        let never = CancellationToken::new();
-        match Box::pin(acquire(config, TakeoverMode::Standby(etag.clone()), &never)).await {
-            Err(FailoverError::NotLeader(other)) => (etag, since) = (other.etag, Instant::now()),
-            Err(FailoverError::Failed(reason)) => tracing::warn!("this seed cannot take over yet: {reason}"),
-            taken => return taken.map(drop),
-        }
-    }
+pub(crate) async fn stand_by(config: &NodeConfig) -> Result<(), FailoverError> {
+    let Some(timeout_ms) = takeover_timeout_ms(config) else { return std::future::pending().await };
+    Box::pin(acquire(config, TakeoverPolicy::Standby { timeout_ms }, &CancellationToken::new())).await.map(drop)
+}
+
+fn takeover_timeout_ms(config: &NodeConfig) -> Option<u64> {
+    config.take_over_after.map(|timeout| u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX))
 }
 
 async fn acquire(
     config: &NodeConfig,
-    mode: TakeoverMode,
+    policy: TakeoverPolicy,
     stop: &CancellationToken,
 ) -> Result<(NodeStorage, Option<LeaderLease>), FailoverError> {
     let local = config.clone();
-    let (mut directory, address) = match blocking(move || open_local(&local)).await? {
+    let (storage, address) = match blocking(move || open_local(&local)).await? {
         (Some(storage), None) => return Ok((storage, None)),
-        (directory, Some(address)) => (directory, address),
+        (storage, Some(address)) => (storage, address),
         (None, None) => return Err(OpenError::NoRepository(config.data_dir.clone()).into()),
     };
     let bucket = Arc::new(Bucket::open(&address, &config.data_dir)?);
-    bucket.check_conditional_writes(PROBE_PATH).await?;
+    let (opened, location) = (storage.clone(), address.clone());
+    let directory = blocking(move || opened.map(|storage| directory_state(&storage, &location)).transpose()).await?;
+    let election = LeaderElection::new(getrandom::u64().map_err(no_randomness)?, policy, directory);
+    let (config, clock, repository) =
+        (config.clone(), LeaseClock::start(), storage.as_ref().map(|storage| storage.repository));
+    let mut candidate =
+        SeedCandidate { config, policy, address, bucket, storage, repository, election, clock, archive: None };
+    if candidate.is_standby() {
+        // An open directory is locked, and the operator may take over with it. The store was tested at the start.
+        candidate.storage = None;
+    } else {
+        candidate.bucket.check_conditional_writes(PROBE_PATH).await?;
+    }
+    let mut last_error = String::new();
     loop {
-        let found = bucket.read(BACKUP_PATH, MAX_BACKUP_BYTES).await?;
-        let etag = found.as_ref().map(|found| found.etag.clone());
-        let (config, mode, address) = (config.clone(), mode.clone(), address.clone());
-        let heartbeat =
-            config.take_over_after.map_or(HEARTBEAT_INTERVAL, |timeout| (timeout / 4).min(HEARTBEAT_INTERVAL));
-        let (location, source) = (address.clone(), bucket.clone());
-        let preparing = blocking(move || prepare(&config, directory, found, &mode, &location, &source));
-        let LeaseCandidate { writer, signed, predecessor } = preparing.await?;
-        let signed = Arc::new(signed);
-        let bytes = writer.backup(&signed).await?;
-        let storage = writer.storage.clone();
-        if let Some(etag) = bucket.replace(BACKUP_PATH, &bytes, etag.as_deref()).await? {
-            let lease = LeaderLease {
-                writer,
-                address,
-                bucket,
-                heartbeat,
-                last_backup: Mutex::new(LastBackup { etag: Some(etag), signed }),
-                sync_lock: Mutex::default(),
-                is_synced: false.into(),
-                predecessor,
-                backup_due: Notify::new(),
-                lost: CancellationToken::new(),
-                stop: stop.clone(),
-            };
-            return Ok((storage, Some(lease)));
+        match candidate.step(stop).await {
+            Ok(Some(lease)) => return Ok((lease.writer.storage.clone(), Some(lease))),
+            Ok(None) => {}
+            Err(FailoverError::Failed(reason)) => {
+                let at_ms = candidate.election.on_failure(clock.now());
+                let at_ms = at_ms.ok_or_else(|| FailoverError::Failed(reason.clone()))?;
+                if reason != last_error {
+                    tracing::warn!("this standby cannot take over at the moment: {reason}");
+                    last_error = reason;
+                }
+                sleep(clock.until(at_ms)).await;
+            }
+            Err(error) => return Err(error),
         }
-        // Another seed was faster, or is still writing.
-        directory = Some(storage);
     }
 }
 
-/// The state of a seed that has caught up with the bucket and can now try to acquire the lease.
-struct LeaseCandidate {
-    writer: BackupWriter,
-    signed: SignedSet,
-    predecessor: Option<LeaderInfo>,
+fn directory_state(storage: &NodeStorage, address: &BucketAddress) -> Result<DirectoryState, OpenError> {
+    let position = storage.state.fact::<(BucketAddress, Option<BackupPosition>)>(POSITION_KEY)?;
+    Ok(DirectoryState {
+        runs: storage.state.fact(RUN_IDS_KEY)?.unwrap_or_default(),
+        versions: versions(&signed_set(storage)?),
+        position: position.filter(|(bucket, _)| bucket == address).and_then(|(_, position)| position),
+    })
 }
 
-/// Downloads and decrypts the rows of the archive (database snapshot) that `backup` builds on. Blocks until the bucket
-/// responds.
-fn read_archive(backup: &SeedBackup, key: &BackupKey, bucket: &Bucket) -> Result<Vec<String>, FailoverError> {
-    let Some(path) = &backup.archive else { return Ok(Vec::new()) };
-    let found = Handle::current().block_on(bucket.read(path, MAX_BACKUP_BYTES))?;
-    let found = found.ok_or_else(|| FailoverError::Failed(format!("the bucket lacks {path}, a part of the backup")))?;
-    key.decrypt(&found.bytes)
+/// A backup, with the encrypted archive that it builds on. The archive is `None` if the bucket lacks it, if the backup
+/// has none, or if this seed restores nothing.
+type FullBackup = (Arc<SeedBackup>, Option<Arc<Vec<u8>>>);
+
+/// A seed that takes part in the election.
+struct SeedCandidate {
+    config: NodeConfig,
+    policy: TakeoverPolicy,
+    address: BucketAddress,
+    bucket: Arc<Bucket>,
+    /// The data directory, while it is open.
+    storage: Option<NodeStorage>,
+    /// The repository of the data directory, if it has one.
+    repository: Option<Digest>,
+    election: LeaderElection<FullBackup>,
+    clock: LeaseClock,
+    /// The path and the bytes of the archive that was read last.
+    archive: Option<(String, Arc<Vec<u8>>)>,
 }
 
-/// Brings the data directory up to date with `found`, the backup in the bucket. Blocks on the disk.
-fn prepare(
+impl SeedCandidate {
+    fn is_standby(&self) -> bool {
+        matches!(self.policy, TakeoverPolicy::Standby { .. })
+    }
+
+    /// Reads the backup, and carries out the election's next step. Returns the lease once this seed is the leader.
+    async fn step(&mut self, stop: &CancellationToken) -> Result<Option<LeaderLease>, FailoverError> {
+        let found = self.read().await?;
+        let is_first = found.is_none();
+        match self.election.on_read(found, self.clock.now()) {
+            ElectionStep::ReadAt(at_ms) => sleep(self.clock.until(at_ms)).await,
+            ElectionStep::Claim(claim) => return self.claim(claim, is_first, stop).await,
+            ElectionStep::Yield((backup, _)) => {
+                let other = OtherLeader { leader: backup.holder.clone(), address: self.address.clone() };
+                return Err(FailoverError::NotLeader(Box::new(other)));
+            }
+            ElectionStep::NoRepository => return Err(OpenError::NoRepository(self.config.data_dir.clone()).into()),
+        }
+        Ok(None)
+    }
+
+    async fn read(&mut self) -> Result<Option<StoredBackup<FullBackup>>, FailoverError> {
+        let Some(found) = self.bucket.read(BACKUP_PATH, MAX_BACKUP_BYTES).await? else { return Ok(None) };
+        let data_dir = self.config.data_dir.clone();
+        let backup = blocking(move || BackupKey::open(&data_dir, false)?.decrypt::<SeedBackup>(&found.bytes)).await;
+        // A standby outlives a damaged backup, which an operator or the leader may replace.
+        let is_standby = self.is_standby();
+        let backup =
+            backup.map_err(|error| if is_standby { FailoverError::Failed(error.to_string()) } else { error })?;
+        if let Some(own) = self.repository.filter(|own| *own != backup.repository) {
+            return Err(FailoverError::Refused(format!(
+                "{} has the repository {}, and this seed has {own}; give each a key prefix of its own: s3://NAME/PREFIX",
+                self.address, backup.repository
+            )));
+        }
+        let path = backup.archive.as_ref().filter(|_| self.policy != TakeoverPolicy::Never);
+        self.archive.take_if(|(read, _)| Some(&*read) != path);
+        if let Some(path) = path.filter(|_| self.archive.is_none()) {
+            let archive = self.bucket.read(path, MAX_BACKUP_BYTES).await?;
+            self.archive = archive.map(|archive| (path.clone(), Arc::new(archive.bytes)));
+        }
+        let (stamp, archive) = (backup.stamp(), self.archive.as_ref().map(|(_, bytes)| bytes.clone()));
+        Ok(Some(StoredBackup { etag: found.etag, stamp, contents: (Arc::new(backup), archive) }))
+    }
+
+    /// Tries to become the leader. Returns `None` if another seed was faster.
+    async fn claim(
+        &mut self,
+        claim: LeaseClaim<FullBackup>,
+        is_first: bool,
+        stop: &CancellationToken,
+    ) -> Result<Option<LeaderLease>, FailoverError> {
+        let LeaseClaim { update, directory, stamp, expected } = claim;
+        let (config, address, saved) = (self.config.clone(), self.address.clone(), directory.clone());
+        let (storage, is_start) = (self.storage.take(), self.policy == TakeoverPolicy::Never);
+        let (writer, signed, predecessor) = blocking(move || {
+            let key = BackupKey::open(&config.data_dir, is_first)?;
+            let storage = update_directory(&config, storage, &update, &key)?;
+            let predecessor = save_claim(&storage, &address, &saved, is_start)?;
+            let signed = Arc::new(signed_set(&storage)?);
+            let name = config.settings.name.as_ref().map_or_else(|| "without a name".to_owned(), ToString::to_string);
+            let writer = BackupWriter { storage, key, data_dir: config.data_dir, name, archive: Arc::default() };
+            Ok::<_, FailoverError>((writer, signed, predecessor))
+        })
+        .await?;
+        self.election.on_directory_saved(directory);
+        let (sent, bytes) = (self.clock.now(), writer.backup(stamp, &signed).await?);
+        let Some(etag) = self.bucket.replace(BACKUP_PATH, &bytes, expected.as_deref()).await? else { return Ok(None) };
+        let state =
+            BucketLease::new(stamp, signed, etag, heartbeat_interval_ms(takeover_timeout_ms(&self.config)), sent);
+        let (address, bucket) = (self.address.clone(), self.bucket.clone());
+        let lease = LeaderLease::new(state, self.clock, writer, address, bucket, predecessor, stop.clone());
+        lease.save_position().await;
+        Ok(Some(lease))
+    }
+}
+
+/// Brings the data directory up to date, and opens it. Blocks on the disk.
+fn update_directory(
     config: &NodeConfig,
-    directory: Option<NodeStorage>,
-    found: Option<BucketObject>,
-    mode: &TakeoverMode,
-    address: &BucketAddress,
-    bucket: &Bucket,
-) -> Result<LeaseCandidate, FailoverError> {
-    let data_dir = &config.data_dir;
-    if directory.is_none() && found.is_none() {
-        return Err(OpenError::NoRepository(data_dir.clone()).into());
+    mut storage: Option<NodeStorage>,
+    update: &DirectoryUpdate<FullBackup>,
+    key: &BackupKey,
+) -> Result<NodeStorage, FailoverError> {
+    if let DirectoryUpdate::Restore((backup, archive)) = update {
+        let archived: Vec<String> = match (&backup.archive, archive) {
+            (None, _) => Vec::new(),
+            (Some(_), Some(bytes)) => key.decrypt(bytes)?,
+            (Some(path), None) => {
+                return Err(FailoverError::Failed(format!("the bucket lacks {path}, a part of the backup")));
+            }
+        };
+        // An open directory is locked.
+        storage = None;
+        backup.restore(&config.data_dir, &archived)?;
     }
-    let key = BackupKey::open(data_dir, found.is_none())?;
-    let mut run_ids = Vec::new();
-    let storage = match (directory, found) {
-        (directory, Some(found)) => {
-            let backup: SeedBackup = key.decrypt(&found.bytes)?;
-            let other = directory.as_ref().map(|storage| storage.repository).filter(|own| *own != backup.repository);
-            if let Some(own) = other {
-                return Err(FailoverError::Refused(format!(
-                    "{address} has the repository {}, and this seed has {own}; give each a key prefix of its own: s3://NAME/PREFIX",
-                    backup.repository
-                )));
-            }
-            let own_ids = directory.as_ref().map(|storage| storage.state.fact::<Vec<u64>>(RUN_IDS_KEY)).transpose();
-            let is_own = own_ids.map_err(OpenError::from)?.flatten().unwrap_or_default().contains(&backup.holder.id);
-            match directory {
-                Some(storage) if is_own => {
-                    run_ids.push(backup.holder.id);
-                    // The seed may have been killed before it saved this set. The set also brings a restored directory
-                    // up to date.
-                    if versions(&backup.signed) >= versions(&signed_set(&storage)?) {
-                        storage.store.save_signed(&storage.metadata, &backup.signed).map_err(OpenError::from)?;
-                    }
-                    storage
-                }
-                _ if !mode.permits(&found.etag) => {
-                    let (leader, address) = (backup.holder.clone(), address.clone());
-                    return Err(FailoverError::NotLeader(Box::new(OtherLeader { leader, address, etag: found.etag })));
-                }
-                directory => {
-                    let archived = read_archive(&backup, &key, bucket)?;
-                    // An open directory is locked.
-                    drop(directory);
-                    backup.restore(data_dir, &archived)?;
-                    let storage = NodeStorage::open_existing(data_dir)?;
-                    storage.state.put_fact(PREDECESSOR_KEY, &Some(&backup.holder)).map_err(OpenError::from)?;
-                    storage
-                }
-            }
+    let storage = storage.map_or_else(|| NodeStorage::open_existing(&config.data_dir), Ok)?;
+    match update {
+        DirectoryUpdate::Keep => {}
+        DirectoryUpdate::SaveSet((backup, _)) => {
+            storage.store.save_signed(&storage.metadata, &backup.signed).map_err(OpenError::from)?;
         }
-        (Some(storage), None) => storage,
-        (None, None) => return Err(OpenError::NoRepository(data_dir.clone()).into()),
-    };
-    let id = getrandom::u64().map_err(no_randomness)?;
-    // Both ids are kept: if this seed is killed now, the bucket has one or the other.
-    run_ids.push(id);
-    let record = || -> Result<_, StateError> {
-        storage.state.put_fact(ADDRESS_KEY, &Some(address))?;
-        storage.state.put_fact(RUN_IDS_KEY, &run_ids)?;
-        storage.state.fact::<Option<LeaderInfo>>(PREDECESSOR_KEY)
-    };
-    let predecessor = record().map_err(OpenError::from)?.flatten();
-    if let TakeoverMode::Never = mode {
-        // This start reports the failover.
-        storage.state.put_fact(PREDECESSOR_KEY, &None::<LeaderInfo>).map_err(OpenError::from)?;
+        DirectoryUpdate::Restore((backup, _)) => {
+            storage.state.put_fact(PREDECESSOR_KEY, &Some(&backup.holder)).map_err(OpenError::from)?;
+        }
     }
-    let signed = signed_set(&storage)?;
-    let name = config.settings.name.as_ref().map_or_else(|| "without a name".to_owned(), ToString::to_string);
-    let writer = BackupWriter { storage, key, data_dir: data_dir.clone(), id, name, archive: Arc::default() };
-    Ok(LeaseCandidate { writer, signed, predecessor })
+    Ok(storage)
+}
+
+/// Saves the directory state of a claim. Returns the previous leader, if no start has reported the failover yet.
+fn save_claim(
+    storage: &NodeStorage,
+    address: &BucketAddress,
+    directory: &DirectoryState,
+    is_start: bool,
+) -> Result<Option<LeaderInfo>, OpenError> {
+    storage.state.put_fact(ADDRESS_KEY, &Some(address))?;
+    storage.state.put_fact(RUN_IDS_KEY, &directory.runs)?;
+    storage.state.put_fact(POSITION_KEY, &(address, directory.position))?;
+    let predecessor = storage.state.fact::<Option<LeaderInfo>>(PREDECESSOR_KEY)?.flatten();
+    if is_start {
+        storage.state.put_fact(PREDECESSOR_KEY, &None::<LeaderInfo>)?;
+    }
+    Ok(predecessor)
 }

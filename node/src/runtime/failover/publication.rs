@@ -20,7 +20,7 @@ use updraft_protocol::limits::MAX_TIMESTAMP_BYTES;
 use updraft_protocol::members::ArtifactKey;
 use updraft_protocol::time::UtcTime;
 
-use super::{BACKUP_PATH, LeaderLease};
+use super::LeaderLease;
 use crate::common::cipher;
 use crate::common::lock::lock;
 use crate::common::tasks::blocking;
@@ -94,10 +94,8 @@ impl<'a> BucketUpload<'a> {
                 return Ok(());
             }
             // A seed that takes over after this check changes the timestamp, so that the conditional write fails.
-            let is_leader = {
-                let last = self.lease.last_backup.lock().await;
-                bucket.etag(BACKUP_PATH).await? == last.etag
-            };
+            let backup = self.lease.read_backup().await?;
+            let is_leader = backup.is_some_and(|backup| lock(&self.lease.state).is_writer_of(&backup.stamp));
             if !is_leader {
                 return Err(io::Error::other("another seed has taken over"));
             }
@@ -158,7 +156,7 @@ impl MirrorTarget for BucketUpload<'_> {
     fn put<'a>(&'a self, path: &'a str, length: u64, content: ByteStream) -> BoxFuture<'a, io::Result<()>> {
         Box::pin(async move {
             if path.starts_with("metadata/") && !self.is_committed() {
-                self.lease.write_backup(Some(self.signed)).await.map_err(io::Error::other)?;
+                self.lease.commit(self.signed).await.map_err(io::Error::other)?;
                 self.is_committed.store(true, Ordering::Relaxed);
             }
             if path == TIMESTAMP {

@@ -8,7 +8,7 @@ use updraft_test_support::{until_found, until_free};
 use super::*;
 use crate::config::{NodeConfig, NodeRole};
 use crate::control::members::RevokeRequest;
-use crate::control::messages::{ApiRequest, ErrorBody, PublishRequest};
+use crate::control::messages::{ApiRequest, ErrorBody, ErrorCode, PublishRequest};
 use crate::engine::io::NodeRecord;
 use crate::runtime::start;
 use crate::runtime::{RunningNode, StartError, start_offline};
@@ -173,20 +173,36 @@ async fn closing_a_ticket_at_a_deposed_leader_reports_an_error() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_standby_takes_over_from_a_silent_leader_and_not_from_a_live_one() {
+async fn a_standby_takes_over_from_a_silent_leader() {
     let pair = SeedPair::new().await;
-    let patient = |name| NodeConfig { take_over_after: Some(Duration::from_secs(8)), ..pair.config(name) };
-    let one = start(patient("one")).await.expect("it is the leader");
+    let one = pair.start("one").await;
     pair.copy_key().await;
-    let leader = other_leader(start(patient("two")).await.expect_err("another seed is the leader"));
-    let config = patient("two");
-    timeout(Duration::from_secs(10), stand_by(&config, &leader)).await.expect_err("it writes backups");
+    other_leader(start(pair.config("two")).await.expect_err("another seed is the leader"));
+    let config = NodeConfig { take_over_after: Some(Duration::from_millis(400)), ..pair.config("two") };
     pair.stop("one", one).await;
-    stand_by(&config, &leader).await.expect("taken over");
+    stand_by(&config).await.expect("taken over");
     let two = start(config).await.expect("it is the leader now");
     let status: Value = two.request(ApiRequest::Status { explain: false }).await.expect("answered");
     assert_eq!(status["signing"]["state"], "ready", "{status}");
     pair.stop("two", two).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_seed_whose_backup_was_deleted_signs_once_the_operator_trusts_its_metadata() {
+    let pair = SeedPair::new().await;
+    let one = pair.start("one").await;
+    pair.publish(&one, "1.0.0").await.expect("published");
+    let bucket = one.event_loop.lease.as_ref().expect("it has a bucket").bucket.clone();
+    pair.stop("one", one).await;
+    bucket.remove(BACKUP_PATH).await.expect("deleted");
+    let one = pair.start("one").await;
+    let refused = pair.publish(&one, "1.1.0").await.expect_err("another seed may have signed");
+    assert_eq!(refused.code, ErrorCode::BlockedByPolicy);
+    let _: Value = one.request(ApiRequest::TrustMetadata {}).await.expect("trusted");
+    pair.stop("one", one).await;
+    let one = pair.start("one").await;
+    pair.publish(&one, "1.1.0").await.expect("published");
+    pair.stop("one", one).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

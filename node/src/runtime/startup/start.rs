@@ -21,7 +21,7 @@ use crate::control::ApiCall;
 use crate::control::server::{ApiServer, BindError};
 use crate::control::views::SubscriptionView;
 use crate::engine::Engine;
-use crate::engine::io::{Effect, EventKind, NodeEvent, Now, SwarmInput};
+use crate::engine::io::{Effect, EventKind, Input, LeaseStatus, NodeEvent, Now, SwarmInput};
 use crate::engine::peers::peer_of;
 use crate::gateway::{self, GatewayError, RouteSet, ServedRepository as _};
 use crate::notifier::Notifier;
@@ -138,7 +138,7 @@ fn alarm(product: Option<Product>, text: String) -> Effect {
 
 async fn load(config: &mut NodeConfig, is_online: bool, stop: &CancellationToken) -> Result<LoadedNode, StartError> {
     let (storage, lease) = failover::open(config, stop).await?;
-    if lease.is_some() {
+    if lease.as_ref().is_some_and(|lease| lease.status() != LeaseStatus::Unconfirmed) {
         // The bucket knows better than peers what was signed last.
         config.adopt_wait_seconds = 0;
     }
@@ -161,6 +161,9 @@ async fn load(config: &mut NodeConfig, is_online: bool, stop: &CancellationToken
     let has_bucket = lease.is_some();
     let (mut engine, mut effects) =
         restore::restore(config, &storage, has_bucket, subscriptions, &web_seeds, peer_id.clone(), now)?;
+    if let Some(lease) = &lease {
+        effects.extend(engine.handle(Input::Lease(lease.status()), now));
+    }
     for one in &faulty {
         engine.on_subscribe_failed(one.product.clone(), one.channel.clone(), one.reason.clone().unwrap_or_default());
     }
@@ -234,6 +237,9 @@ async fn begin(mut config: NodeConfig, is_online: bool) -> Result<RunningNode, S
         storage,
         config,
     };
+    if let Some(lease) = &lease {
+        spawn(lease.clone().keep(event_loop.clone()));
+    }
     let task = spawn(runtime.run(swarm, inputs, steps, effects));
     spawn(stop.run_until_cancelled_owned(calls::serve(event_loop.clone(), called)));
     if let Some(lease) = lease.filter(|_| is_online) {

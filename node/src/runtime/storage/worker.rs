@@ -238,6 +238,10 @@ impl DiskWorker {
             tracing::error!(%error, "metadata could not be saved; it is fetched again after a restart");
             return;
         }
+        if let Some(lease) = self.lease.as_ref().filter(|_| saves.iter().any(|save| matches!(save, SaveItem::Original)))
+        {
+            lease.confirm();
+        }
         let names = || {
             saves.iter().filter_map(|save| if let SaveItem::Metadata { name, .. } = save { Some(name) } else { None })
         };

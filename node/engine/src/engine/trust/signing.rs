@@ -6,7 +6,7 @@ use updraft_protocol::tuf::{Freshness, RoleName};
 
 use crate::engine::Engine;
 use crate::install::Subscription;
-use crate::io::{CommandRefusal, EventKind, Now, SaveItem, StoreEffect, SwarmEffect};
+use crate::io::{CommandRefusal, EventKind, LeaseStatus, Now, SaveItem, StoreEffect, SwarmEffect};
 use crate::metadata::clock::{ClockState, expiry_advice};
 use crate::metadata::memory::MetadataMemory;
 use crate::metadata::startup_sync::{HeadVersions, StartupSync, SyncOutcome};
@@ -27,6 +27,9 @@ pub enum SigningReadiness {
 const CLOCK_HINT: &str = "if the clock is right, and a signature was ahead of it: updraft clock trust";
 const COPY_HINT: &str =
     "let the seed reach a peer that is up to date; if nothing newer was ever signed, say so: updraft metadata trust";
+
+const BUCKET_HINT: &str = "nothing was changed; run the same command again when that is fixed";
+const LEADER_HINT: &str = "run this at that seed; the log of this one says how to have it take over";
 
 #[derive(Debug, Default)]
 pub(crate) struct ReportedConditions {
@@ -73,12 +76,30 @@ impl Engine {
             return SigningReadiness::Waiting(reason);
         }
         let clock = self.clock(now);
-        if clock.may_sign() {
-            SigningReadiness::Ready
-        } else {
+        if !clock.may_sign() {
             let reason = format!("this seed does not sign: {}", clock.reason(now.wall));
-            SigningReadiness::Refused { reason, hint: CLOCK_HINT }
+            return SigningReadiness::Refused { reason, hint: CLOCK_HINT };
         }
+        match &self.lease {
+            LeaseStatus::Held => SigningReadiness::Ready,
+            LeaseStatus::Unreachable(reason) => SigningReadiness::Waiting(reason.clone()),
+            LeaseStatus::Unconfirmed => SigningReadiness::Waiting("saving the confirmed metadata".to_owned()),
+            LeaseStatus::Refused(reason) => SigningReadiness::Refused { reason: reason.clone(), hint: BUCKET_HINT },
+            LeaseStatus::Lost => {
+                SigningReadiness::Refused { reason: "another seed is the leader".to_owned(), hint: LEADER_HINT }
+            }
+        }
+    }
+
+    /// Handles a change of the lease. After a gap in the bucket's backups, the seed knows as little as a restored copy.
+    pub(crate) fn lease_changed(&mut self, status: LeaseStatus, now: Now) {
+        if status == LeaseStatus::Unconfirmed && !self.startup_sync.is_restored() {
+            let text =
+                "the backup in the bucket was deleted or replaced by an older one, so this seed continues from a copy";
+            self.emit(EventKind::Alarm, None, text.to_owned());
+            self.mark_restored(now);
+        }
+        self.lease = status;
     }
 
     pub(crate) fn trust_clock(&mut self, now: Now) -> Result<(), CommandRefusal> {
