@@ -369,7 +369,7 @@ fn online_keys(facts: &NodeFacts<'_>, found: &mut FindingList) {
     }
 }
 
-/// Checks whether a seed signs, and reports what it waits for.
+/// Checks whether a seed signs, and reports what it waits for and which releases it lacks.
 fn signing(facts: &NodeFacts<'_>, found: &mut FindingList) {
     if let Some(status) = facts.status() {
         let Some(SigningView { state, reason }) = &status.signing else { return };
@@ -378,6 +378,9 @@ fn signing(facts: &NodeFacts<'_>, found: &mut FindingList) {
             SigningState::Ready => found.ok("the seed signs"),
             SigningState::Waiting => found.warn(format!("the seed signs nothing yet: {reason}"), ""),
             SigningState::Refused => found.problem(reason, ""),
+        }
+        for warning in status.warnings.iter().filter(|warning| warning.starts_with(trust::MISSING_PREFIX)) {
+            found.warn(warning, "if no machine has them any more, do not roll back to these releases");
         }
     } else if facts.is_copy {
         found.warn(

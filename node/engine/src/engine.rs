@@ -366,13 +366,13 @@ impl Engine {
 
     /// Restores the state that an earlier run saved.
     fn restore_saved(&mut self, saved: SavedState, now: Now) {
-        if saved.is_copy {
-            self.mark_restored(now);
-        }
         self.retention.pins.extend(saved.pins);
         self.add_damaged(saved.damaged);
         self.fleet.registry.restore(saved.nodes, now.wall);
         self.forget_revoked();
+        if saved.is_copy {
+            self.mark_restored(now);
+        }
         self.turns.granted = saved.turns;
         self.devices.restore(saved.devices);
         self.tend_members(now);

@@ -284,10 +284,10 @@ fn a_restored_seed_that_reaches_nobody_signs_nothing_until_a_peer_comes_or_the_o
     let newcomer = network.add(&old, true);
     assert!(!network.run_until(30_000, |n| !n.is_alone(newcomer)));
     network.reconnect(1);
-    assert!(network.run_until(60_000, VirtualNetwork::may_sign), "{:?}", network.events(0));
-    assert_eq!(network.head_version(0), 2, "it took over what its peer held");
-    network.sign_again();
     network.reconnect(2);
+    assert!(network.run_until(60_000, VirtualNetwork::may_sign), "{:?}", network.events(0));
+    assert_eq!(network.head_version(0), 2, "it took over what its peers held");
+    network.sign_again();
     assert!(network.run_until(60_000, |n| (0..=newcomer).all(|node| n.head_version(node) == 3)));
     assert!((0..=newcomer).all(|node| !network.emitted(node, EventKind::Equivocation)), "{:?}", network.events(1));
 

@@ -57,6 +57,7 @@ impl Engine {
         wanted.extend(self.requested.iter().filter_map(|artifact| view.release_of(artifact).cloned()));
         wanted.extend(self.to_repair(&view));
         wanted.extend(self.to_reconstruct(&view));
+        wanted.extend(self.missing_to_fetch(now));
         wanted.extend(prefetch);
         let mut downloads: Vec<DownloadTarget> =
             wanted.iter().flat_map(|release| self.files_for(release, &view, now)).collect();

@@ -92,11 +92,11 @@ pub struct BucketLease<S, W> {
 }
 
 impl<S: Clone, W> BucketLease<S, W> {
-    /// Begins a lease after the claim with `stamp` and `set`, which was sent at the time `sent`, has been written.
-    pub fn new(stamp: BackupStamp, set: S, etag: String, heartbeat_ms: u64, sent: Now) -> Self {
+    /// Begins a lease after the claim with `stamp` and `set`, which was sent at the time `claimed`, has been written.
+    pub fn new(stamp: BackupStamp, set: S, etag: String, heartbeat_ms: u64, claimed: Now) -> Self {
         Self {
             heartbeat_ms,
-            written: (stamp, sent),
+            written: (stamp, claimed),
             stamp,
             set,
             etag: Some(etag),
@@ -106,7 +106,7 @@ impl<S: Clone, W> BucketLease<S, W> {
             needs_read: false,
             is_repair: false,
             attempts: 0,
-            due_ms: sent.mono_ms + heartbeat_ms,
+            due_ms: claimed.mono_ms + heartbeat_ms,
             trouble: None,
             results: Vec::new(),
         }

@@ -209,6 +209,11 @@ impl NodeRegistry {
         &self.nodes
     }
 
+    /// The machines that are expected to connect again: the lasting ones that were not reported as missing.
+    pub(crate) fn expected(&self) -> impl Iterator<Item = &PeerId> {
+        self.nodes.iter().filter(|(_, node)| is_resident(node) && !node.is_missed).map(|(peer, _)| peer)
+    }
+
     /// The ticket terms of every machine that enrolled at this seed.
     pub(crate) fn terms(&self) -> Arc<BTreeMap<PeerId, Terms>> {
         Arc::clone(&self.terms)

@@ -5,8 +5,9 @@
 //! that its peers hold. It verifies that head with its own root, as every node does.
 //!
 //! The wait depends on the data directory. One that was never restored holds the newest head, so the seed waits a few
-//! seconds. A restored copy may be behind, and waiting does not change that: the seed signs nothing until a peer that
-//! knows at least as much has responded, or until the operator confirms that nothing newer exists.
+//! seconds. A restored copy may be behind, and waiting does not change that. Nor does the word of one machine, which
+//! may have been off since the backup. The seed signs nothing until most of the machines that it knew have responded,
+//! and one peer that knows at least as much as the seed, or until the operator confirms that nothing newer exists.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,6 +16,9 @@ use updraft_protocol::peer::PeerId;
 /// Number of peers that must respond before a starting seed stops waiting for newer metadata. Heads reach all peers, so
 /// this many peers are not all behind.
 const QUORUM: usize = 8;
+/// Maximum number of machines that a restored seed waits for. Half of a huge fleet would need hours to connect. Heads are
+/// gossiped, so a single machine among these that has met the rest of the fleet brings the newest one.
+const MAX_WITNESSES: usize = 1_024;
 
 /// The state of a seed's check for newer metadata among its peers, which must end before the seed signs.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,6 +43,10 @@ pub(crate) struct SyncWait {
     /// Peers whose metadata was at least as new as this seed's when they connected, with their versions. Only such
     /// peers can confirm that nothing newer exists: a newcomer learns everything from this seed.
     informed: BTreeMap<PeerId, HeadVersions>,
+    /// The machines that a restored copy knew, and that have not responded yet.
+    absent: BTreeSet<PeerId>,
+    /// The machines that a restored copy knew, and that have responded, with their versions.
+    witnesses: BTreeMap<PeerId, HeadVersions>,
 }
 
 /// The versions of the root and the timestamp that a node holds.
@@ -82,19 +90,26 @@ impl StartupSync {
         Self::Waiting(SyncWait::new(known, own, wait_ms, now_ms, false))
     }
 
-    /// Marks the data directory as a restored copy. The seed then waits until some peer has responded, whether or not
-    /// it knew that peer before.
-    pub(crate) fn mark_restored(&mut self, own: HeadVersions, wait_ms: u64, now_ms: u64) {
-        if let Self::Waiting(waiting) = self {
-            waiting.is_restored = true;
-            return;
-        }
-        *self = Self::Waiting(SyncWait::new(BTreeSet::new(), own, wait_ms, now_ms, true));
+    /// Marks the data directory as a restored copy. The seed then waits for most of `machines`. Without any, it waits for
+    /// some peer, whether or not it knew that peer before.
+    pub(crate) fn mark_restored(&mut self, machines: BTreeSet<PeerId>, own: HeadVersions, wait_ms: u64, now_ms: u64) {
+        let known =
+            if let Self::Waiting(waiting) = self { std::mem::take(&mut waiting.known) } else { BTreeSet::new() };
+        *self = Self::Waiting(SyncWait { absent: machines, ..SyncWait::new(known, own, wait_ms, now_ms, true) });
+    }
+
+    /// The machines that a restored copy has not heard from; `None` unless the seed waits as a restored copy.
+    pub(crate) fn absent(&self) -> Option<&BTreeSet<PeerId>> {
+        let Self::Waiting(waiting) = self else { return None };
+        waiting.is_restored.then_some(&waiting.absent)
     }
 
     /// Records the versions in a peer's hello.
     pub(crate) fn on_hello(&mut self, peer: &PeerId, versions: HeadVersions, now_ms: u64) {
         let Self::Waiting(waiting) = self else { return };
+        if waiting.absent.remove(peer) || waiting.witnesses.contains_key(peer) {
+            waiting.witnesses.insert(peer.clone(), versions);
+        }
         if waiting.is_restored && !waiting.initial.exceed(versions) {
             if waiting.informed.is_empty() {
                 // Others may know more, and follow within a moment.
@@ -109,8 +124,8 @@ impl StartupSync {
         matches!(self, Self::Waiting(waiting) if waiting.is_restored)
     }
 
-    /// Whether a seed with a restored data directory has passed its deadline, and no peer has confirmed that its
-    /// metadata is current. The seed then waits until a peer or the operator confirms that.
+    /// Whether a seed with a restored data directory has passed its deadline, and its peers have not confirmed that its
+    /// metadata is current. The seed then waits until they or the operator confirm that.
     pub(crate) fn is_stuck(&self, own: HeadVersions, now_ms: u64) -> bool {
         matches!(self, Self::Waiting(waiting)
             if waiting.is_restored && !waiting.is_confirmed(own) && now_ms >= waiting.deadline_ms)
@@ -126,6 +141,13 @@ impl StartupSync {
         if waiting.claimed.exceed(own) {
             let version = waiting.claimed.timestamp.max(own.timestamp);
             return Some(format!("downloading metadata version {version} from peers before signing the next"));
+        }
+        let (count, needed) = waiting.witness_counts(own);
+        if count < needed {
+            let known = waiting.absent.len() + waiting.witnesses.len();
+            return Some(format!(
+                "this data directory is a restored copy, and {needed} of its {known} machines must confirm that nothing newer was signed; {count} did so far"
+            ));
         }
         if waiting.is_restored && !waiting.is_confirmed(own) {
             return Some(
@@ -167,13 +189,23 @@ impl SyncWait {
             claimed: HeadVersions::default(),
             is_restored,
             informed: BTreeMap::new(),
+            absent: BTreeSet::new(),
+            witnesses: BTreeMap::new(),
         }
     }
 
-    /// Whether a peer has confirmed that no newer metadata exists: on connecting it knew at least as much as this seed
-    /// did, and nothing newer than `own`.
+    /// The number of known machines that hold nothing newer than `own`, and the number that is needed.
+    fn witness_counts(&self, own: HeadVersions) -> (usize, usize) {
+        let known = self.absent.len() + self.witnesses.len();
+        let count = self.witnesses.values().filter(|versions| !versions.exceed(own)).count();
+        (count, (known / 2 + 1).min(known).min(MAX_WITNESSES))
+    }
+
+    /// Whether the peers have confirmed that nothing newer than `own` exists. One of them must have known at least as
+    /// much as this seed when it connected.
     fn is_confirmed(&self, own: HeadVersions) -> bool {
-        self.informed.values().any(|versions| !versions.exceed(own))
+        let (count, needed) = self.witness_counts(own);
+        count >= needed && self.informed.values().any(|versions| !versions.exceed(own))
     }
 
     fn poll(&mut self, claims: &BTreeMap<PeerId, HeadVersions>, own: HeadVersions, now_ms: u64) -> Option<SyncOutcome> {
@@ -288,7 +320,7 @@ mod tests {
     fn a_restored_copy_waits_for_a_peer_however_long_that_takes() {
         for known in [&[][..], &[1]] {
             let (mut sync, mut peers) = waiting(known);
-            sync.mark_restored(OWN, WAIT_MS, 0);
+            sync.mark_restored(BTreeSet::new(), OWN, WAIT_MS, 0);
             assert!(!sync.is_stuck(OWN, 1));
             assert_eq!(poll(&mut sync, &peers, OWN, 100 * WAIT_MS), None);
             assert!(sync.is_stuck(OWN, 100 * WAIT_MS));
@@ -307,13 +339,30 @@ mod tests {
     #[test]
     fn a_restored_copy_keeps_waiting_if_a_peer_withholds_what_it_claims() {
         let (mut sync, mut peers) = waiting(&[1]);
-        sync.mark_restored(OWN, WAIT_MS, 0);
+        sync.mark_restored(BTreeSet::new(), OWN, WAIT_MS, 0);
         send_hello(&mut sync, &mut peers, 1, 7, 10);
         assert_eq!(poll(&mut sync, &peers, OWN, 50 * WAIT_MS), None);
         // Another peer knows of nothing newer: the claim alone does not hold the seed up for ever.
         send_hello(&mut sync, &mut peers, 2, OWN.timestamp, 50 * WAIT_MS);
         let claimed = HeadVersions { root: 1, timestamp: 7 };
         assert_eq!(poll(&mut sync, &peers, OWN, 51 * WAIT_MS), Some(SyncOutcome::Withheld(claimed)));
+    }
+
+    #[test]
+    fn a_restored_copy_waits_for_more_than_half_of_its_machines_up_to_a_bound() {
+        for (known, needed) in [(1, 1), (2, 2), (3, 2), (4, 3), (100_000, MAX_WITNESSES)] {
+            let machine = |n: usize| PeerId::from_bytes(&n.to_be_bytes()).expect("in bounds");
+            let (mut sync, mut peers) = waiting(&[]);
+            sync.mark_restored((0..known).map(machine).collect(), OWN, WAIT_MS, 0);
+            // Neither a stranger nor a machine that connects twice counts.
+            send_hello(&mut sync, &mut peers, 7, OWN.timestamp, 0);
+            for n in (1..needed).chain(1..needed) {
+                sync.on_hello(&machine(n), OWN, 0);
+            }
+            assert_eq!(poll(&mut sync, &peers, OWN, 100 * WAIT_MS), None, "{known}");
+            sync.on_hello(&machine(0), OWN, 100 * WAIT_MS);
+            assert_eq!(poll(&mut sync, &peers, OWN, 100 * WAIT_MS), Some(SyncOutcome::Current), "{known}");
+        }
     }
 
     #[test]

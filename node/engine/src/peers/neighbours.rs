@@ -357,6 +357,15 @@ impl PeerManager {
         is_any
     }
 
+    /// Dials those of `peers` that are due, even if this node has enough neighbours.
+    pub(crate) fn dial_among(&mut self, peers: &BTreeSet<PeerId>, now_ms: u64, effects: &mut Vec<Effect>) {
+        let pending = self.dialing.values().filter(|since_ms| now_ms < **since_ms + DIAL_GRACE_MS).count();
+        let due = self.dial_order(now_ms).0.into_iter().filter(|peer| peers.contains(peer));
+        for peer in due.take(MAX_DIALS.saturating_sub(pending)) {
+            self.dial(peer, now_ms, effects);
+        }
+    }
+
     /// Dials a new peer every few minutes, to replace a neighbour that this node dialled earlier.
     pub(crate) fn rotate(&mut self, now_ms: u64, effects: &mut Vec<Effect>) {
         let first = self.degree.rotate_at_ms == 0;

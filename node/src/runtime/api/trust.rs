@@ -41,6 +41,22 @@ pub(crate) fn banned(engine: &Engine) -> Vec<PeerBan> {
     bans
 }
 
+/// The beginning of the warning about releases whose files a seed lacks.
+pub(crate) const MISSING_PREFIX: &str = "the files of ";
+/// Maximum number of releases that this warning names.
+const MAX_NAMED_RELEASES: usize = 10;
+
+fn missing_releases(engine: &Engine) -> Option<String> {
+    let missing = engine.missing_releases();
+    let mut names: Vec<String> =
+        missing.iter().take(MAX_NAMED_RELEASES).map(|release| release.id.to_string()).collect();
+    if missing.len() > names.len() {
+        names.push(format!("and {} more", missing.len() - names.len()));
+    }
+    let names = (!names.is_empty()).then(|| names.join(", "))?;
+    Some(format!("{MISSING_PREFIX}{names} are missing on this seed; it fetches them from any peer that has them"))
+}
+
 /// Warnings about connectivity, the clock, signing and metadata.
 pub(crate) fn warnings(engine: &Engine, now: Now) -> Vec<String> {
     let mut warnings = Vec::new();
@@ -65,6 +81,7 @@ pub(crate) fn warnings(engine: &Engine, now: Now) -> Vec<String> {
             "the list of remembered releases is full: changes of new releases are not detected any more".to_owned(),
         );
     }
+    warnings.extend(missing_releases(engine));
     warnings.extend(engine.catalog().into_iter().flat_map(|view| refused_targets(view)));
     warnings
 }

@@ -161,11 +161,13 @@ impl VirtualNetwork {
         index
     }
 
-    /// The seed's machine is replaced by one on which an old backup was restored; it still knows where the
-    /// other nodes were.
+    /// The seed's machine is replaced by one on which an old backup was restored; it still knows the
+    /// other nodes, and has no artifacts.
     pub fn restore_seed(&mut self, backup: &TestRepository) {
         let known = self.nodes.iter().skip(1).map(|node| (node.id.clone(), vec![node.address.clone()]));
-        let kept = StoredState { disk: backup.disk(), peers: known.collect(), ..StoredState::default() };
+        let machines = self.nodes[0].stored.machines.clone();
+        let kept = StoredState { disk: backup.disk(), peers: known.collect(), machines, ..StoredState::default() };
+        self.nodes[0].artifacts.clear();
         self.nodes[0].files.clone_from(&backup.files);
         let config = config(0, backup, self.simulator.rng.random());
         self.replace(0, EngineStart { config, stored: kept, subscriptions: Vec::new(), at: self.now() }, true);

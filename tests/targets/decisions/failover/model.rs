@@ -239,7 +239,7 @@ impl FailoverModel {
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        cases: if std::env::var_os("PROPTEST_CASES").is_some() { ProptestConfig::default().cases } else { 600 },
+        cases: if std::env::var_os("PROPTEST_CASES").is_some() { ProptestConfig::default().cases } else { 4_000 },
         failure_persistence: None,
         ..ProptestConfig::default()
     })]

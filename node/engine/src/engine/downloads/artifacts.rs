@@ -18,6 +18,10 @@ impl Engine {
     /// metadata lists it.
     pub(crate) fn add_artifact(&mut self, manifest: &Arc<Manifest>, now: Now) {
         self.keep_fresh(manifest.artifact(), now);
+        if self.fetch.have(manifest.artifact()).is_some_and(|have| !have.is_full()) {
+            // The store has replaced the pieces that were downloaded so far.
+            self.forget_artifact(manifest.artifact());
+        }
         let have = Bitmap::full(manifest.piece_count());
         if !self.track(manifest, have.clone()) && self.untrack_oldest() {
             self.track(manifest, have);

@@ -19,6 +19,7 @@ use updraft_protocol::manifest::Manifest;
 use updraft_protocol::release::{Release, ReleaseNotes};
 use updraft_protocol::time::UtcTime;
 
+use super::missing::ReleaseSearch;
 use crate::engine::Engine;
 use crate::install::retention::{Keeper, Need, needed};
 use crate::io::{Effect, EventKind, Now, StoreEffect};
@@ -52,6 +53,7 @@ pub(crate) struct RetentionState {
     pruned_version: u64,
     /// Whether artifacts that only other nodes need were evicted, to free space for a wanted artifact.
     pub(crate) has_evicted: bool,
+    pub(super) search: ReleaseSearch,
 }
 
 /// An artifact in the store, and the reason for retaining it.
@@ -300,7 +302,7 @@ impl Engine {
     }
 
     /// Stops requesting and serving an artifact, and notifies the neighbours that know of it.
-    fn forget_artifact(&mut self, artifact: &Digest) {
+    pub(super) fn forget_artifact(&mut self, artifact: &Digest) {
         let outcome = self.fetch.remove(artifact);
         self.effects.extend(outcome.effects.into_iter().map(Effect::Swarm));
         self.wanted.forget(artifact);

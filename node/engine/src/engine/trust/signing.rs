@@ -5,6 +5,7 @@ use updraft_protocol::meta::MetaFile;
 use updraft_protocol::tuf::{Freshness, RoleName};
 
 use crate::engine::Engine;
+use crate::engine::rollout::fleet::truncated_list;
 use crate::install::Subscription;
 use crate::io::{CommandRefusal, EventKind, LeaseStatus, Now, SaveItem, StoreEffect, SwarmEffect};
 use crate::metadata::clock::{ClockState, expiry_advice};
@@ -25,8 +26,7 @@ pub enum SigningReadiness {
 }
 
 const CLOCK_HINT: &str = "if the clock is right, and a signature was ahead of it: updraft clock trust";
-const COPY_HINT: &str =
-    "let the seed reach a peer that is up to date; if nothing newer was ever signed, say so: updraft metadata trust";
+const COPY_HINT: &str = "switch the machines on, or let them reach the seed; if nothing newer was ever signed, say so: updraft metadata trust";
 
 const BUCKET_HINT: &str = "nothing was changed; run the same command again when that is fixed";
 const LEADER_HINT: &str = "run this at that seed; the log of this one says how to have it take over";
@@ -70,7 +70,10 @@ impl Engine {
         let own = self.versions();
         if let Some(reason) = self.startup_sync.reason(own) {
             if self.startup_sync.is_stuck(own, now.mono_ms) {
-                let reason = format!("this seed signs nothing: {reason}");
+                let absent = self.startup_sync.absent().filter(|absent| !absent.is_empty());
+                let names = absent.map(|absent| truncated_list(absent.iter().map(|peer| self.machine_name(peer))));
+                let names = names.map(|names| format!(" (not seen: {names})")).unwrap_or_default();
+                let reason = format!("this seed signs nothing: {reason}{names}");
                 return SigningReadiness::Refused { reason, hint: COPY_HINT };
             }
             return SigningReadiness::Waiting(reason);
@@ -98,6 +101,10 @@ impl Engine {
                 "the backup in the bucket was deleted or replaced by an older one, so this seed continues from a copy";
             self.emit(EventKind::Alarm, None, text.to_owned());
             self.mark_restored(now);
+            // Only a hello says what a machine knew before it heard from this seed.
+            for peer in self.peers.ready() {
+                self.push(SwarmEffect::Disconnect { peer });
+            }
         }
         self.lease = status;
     }
@@ -111,13 +118,14 @@ impl Engine {
     }
 
     /// Marks the data directory of this seed as a restored copy. The seed does not know what was signed after the copy
-    /// was made, so it signs nothing until a peer has responded or the operator confirms that the metadata is current.
+    /// was made, so it signs nothing until most of its machines have responded or the operator confirms that the metadata is current.
     pub(crate) fn mark_restored(&mut self, now: Now) {
         let own = self.versions();
         self.distrust_revoked();
-        self.startup_sync.mark_restored(own, self.config.adopt_wait_ms, now.mono_ms);
+        let machines = self.fleet.registry.expected().filter(|peer| **peer != self.config.me).cloned().collect();
+        self.startup_sync.mark_restored(machines, own, self.config.adopt_wait_ms, now.mono_ms);
         let text = format!(
-            "this data directory is a restored copy: the seed signs nothing on top of head {} until a peer has said whether a newer one exists",
+            "this data directory is a restored copy: the seed signs nothing on top of head {} until its machines have said whether a newer one exists",
             own.timestamp
         );
         self.emit(EventKind::MetadataDistrusted, None, text);
@@ -217,6 +225,9 @@ impl Engine {
             if claimed.timestamp > self.catalog.timestamp_version() {
                 self.requests.add(MetaFile::Head, Some(peer));
             }
+        }
+        if let Some(absent) = self.startup_sync.absent() {
+            self.peers.dial_among(absent, now.mono_ms, &mut self.effects);
         }
         let is_copy = self.startup_sync.is_restored();
         // Newer metadata is requested from guests too. But a guest's claim alone delays nothing, and does not end a
