@@ -23,7 +23,6 @@ use self::api::http_backend::HttpBackend;
 use self::event_loop::{EventLoop, LoopStep};
 use self::install::directories::{InstallJob, InstallWorkers};
 use self::install::journal::PersistResult;
-use self::install::programs::ProgramMonitor;
 use self::monitoring::alarms;
 use self::monitoring::events::EventLog;
 use self::monitoring::trace;
@@ -91,7 +90,6 @@ struct Runtime {
     write_error: WriteError,
     notifier: Notifier,
     installs: InstallWorkers,
-    programs: ProgramMonitor,
     results: mpsc::Receiver<Input>,
     backlog: VecDeque<Input>,
     /// The handle through which other tasks run code on the event loop.
@@ -127,7 +125,6 @@ impl Runtime {
     ) {
         if self.is_online {
             self.apply_effects(first).await;
-            self.restart_programs();
             // A seed issues its own grant before it handles any request.
             self.drain_backlog().await;
         }
@@ -194,7 +191,6 @@ impl Runtime {
         self.input(Input::Tick).await;
         self.share_uplink().await;
         self.check_suspects().await;
-        self.check_programs();
         self.warn_of_expiry();
         self.measure_disk();
         self.track_traffic().await;

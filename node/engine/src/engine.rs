@@ -146,6 +146,8 @@ pub struct Engine {
     /// Monotonic time of the last clock jump, whatever its cause. `woke_ms` records only jumps caused by a suspend.
     jumped_ms: u64,
     woke_ms: u64,
+    /// Whether the wait for fresh metadata since `woke_ms` has ended.
+    is_synced: bool,
     remind_at_ms: u64,
     reconcile_at_ms: u64,
     resign_requested_ms: Option<u64>,
@@ -279,6 +281,7 @@ impl Engine {
             ticks: TickSchedule::new(now),
             jumped_ms: now.mono_ms,
             woke_ms: now.mono_ms,
+            is_synced: false,
             remind_at_ms: now.mono_ms,
             reconcile_at_ms: now.mono_ms,
             // A seed without known peers waits a minute, to learn from those that dial it.
@@ -323,7 +326,10 @@ impl Engine {
             },
             Input::Configure(settings) => self.configure(*settings, now),
             Input::Restore(saved) => self.restore_saved(*saved, now),
-            Input::Stopping => self.save_fleet(),
+            Input::Stopping => {
+                self.each_subscription(Subscription::node_stopping);
+                self.save_fleet();
+            }
             Input::SentOverHttp(bytes) => self.sent_over_http(bytes, now),
             Input::NoSpace { bytes } => self.evict_cached(bytes),
             Input::ArtifactPacked(artifact) => self.keep_fresh(&artifact, now),
@@ -409,7 +415,7 @@ impl Engine {
         self.pushes_tick(now);
         let before = self.effects.len();
         self.each_subscription(|subscription| subscription.tick(now.mono_ms));
-        if self.effects.len() > before {
+        if self.effects.len() > before || self.subscriptions.iter().any(Subscription::needs_plan) {
             // A step that just ended may close or open gates.
             self.reconcile_at_ms = now.mono_ms;
         }

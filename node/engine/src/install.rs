@@ -1,27 +1,30 @@
-//! The install state machine of one subscription.
+//! The install state machine of one subscription. It reports its situation to the [planner](plan), and carries out the
+//! plan.
 //!
-//! `Idle -> Fetching -> Verified -> Armed -> Switched -> Probation -> Committed`; from `Armed` on it may end in
-//! `RollingBack -> Committed` instead. Each step from `Armed` on is written to the journal before it begins, and can be
-//! repeated. So a node that is killed at any moment continues from its journal and the `current` link.
+//! Each step from the switch of `current` on is written to the journal before it begins, and can be repeated. So a node
+//! that is killed at any moment continues from its journal and the link.
 //!
 //! A release never counts as installed before its probation has ended. No state needs a person to continue: every
-//! step has a deadline, even if a shell or a command never answers.
+//! step has a deadline, even if a shell or a command never responds.
 
-mod asking;
-pub mod gates;
+mod attempt;
+mod backoff;
 mod hold;
+mod hook;
 mod inspection;
 pub mod maintenance;
 mod operator;
+pub mod plan;
+mod planning;
 mod probation;
 mod recovery;
+mod report;
 pub mod retention;
 mod rollback;
 mod shared;
 mod steps;
 #[cfg(test)]
 mod tests;
-mod told;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,65 +34,53 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::names::{Channel, Platform, Product};
 use updraft_protocol::outcome::{InstallOutcome, InstallReport, InstallResult};
 use updraft_protocol::release::Release;
-use updraft_protocol::time::UtcTime;
 
-use self::asking::Ready;
-use self::gates::{Decision, Verdict};
-use self::probation::Probation;
-use self::told::told;
+use self::attempt::{AttemptState, InstallAttempt};
+use self::backoff::{QuarantineEntry, StepBackoff};
+use self::plan::{Assignment, GateName, InstallCause, Plan, Predecessor};
 use crate::io::{
-    ActivationSettings, AttemptOutcome, Effect, EventKind, InstallDirection, InstallEffect, InstallState,
-    InstalledRelease, JournalEntry, NodeEvent, PatchStep, WallTimer,
+    ActivationSettings, AttemptOutcome, Effect, EventKind, InstallEffect, InstallState, InstalledRelease, JournalEntry,
+    NodeEvent,
 };
 
 pub use self::hold::{Holds, MAX_HELD_VERSIONS};
-pub use self::operator::{Wish, WishEnd};
+pub use self::operator::{OperatorRequest, RequestResult};
+pub(crate) use self::planning::PlanContext;
 pub use self::recovery::Recovered;
 pub use self::shared::{InvalidSharedPath, Shared, SharedPath};
 
-/// Milliseconds until something that could not be done is tried again, doubled with every failure in a row.
-const RETRY_MS: u64 = 5_000;
-/// Longest pause between two tries.
-const MAX_RETRY_MS: u64 = 3_600_000;
-
-/// Releases whose next try is known at the same time: the one that is offered, and the installed one, if it has to be repaired.
-const MAX_RETRIES: usize = 2;
-
-/// Seconds until a release that failed is tried again. The fault may have been elsewhere, such as a database that
-/// was down. But if it is the release, each try disturbs a service. So each further pause is eight times as long.
-const FAILED_S: i64 = 60;
-/// Longest such pause.
-const MAX_FAILED_S: i64 = 24 * 3_600;
-/// After a restart the number of failures is unknown. This number is used then: a pause of about an hour.
-const FAILURES_BEFORE: u32 = 3;
-
-/// Command outputs reported for one attempt. Bounds what a chatty health check adds to the events.
-const MAX_SAID: u32 = 64;
+/// Maximum number of command outputs that are reported for one attempt. Bounds the events of a chatty health check.
+const MAX_OUTPUTS: u32 = 64;
 
 /// The builds that a subscription follows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Builds {
-    /// Those for the node's own platform.
+    /// The builds for the node's own platform.
     Own,
-    /// Those for another one.
+    /// The builds for another platform.
     For(Platform),
-    /// Those for every platform: a subscription for each of them follows from this one.
+    /// The builds for every platform. The engine adds a subscription for each.
     All,
 }
 
-/// What a subscription follows.
+/// The product and channel that a subscription follows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SubscriptionSpec {
     pub product: Product,
     pub channel: Channel,
-    /// Where it is installed; `None` downloads and serves it without installing.
+    /// The install directory; `None` downloads and serves it without installing.
     pub directory: Option<String>,
-    /// For which platforms; only a mirror follows others than its own.
+    /// Only a mirror follows other platforms than its own.
     pub builds: Builds,
 }
 
 impl SubscriptionSpec {
-    /// The platform whose builds it takes on a node of the platform `own`.
+    /// Whether the subscription installs `product`, from `channel` if one is given.
+    pub fn installs(&self, product: &Product, channel: Option<&Channel>) -> bool {
+        self.directory.is_some() && self.product == *product && channel.is_none_or(|channel| self.channel == *channel)
+    }
+
+    /// The platform whose builds the subscription takes on a node of the platform `own`.
     pub fn platform<'a>(&'a self, own: &'a Platform) -> &'a Platform {
         match &self.builds {
             Builds::For(platform) => platform,
@@ -98,119 +89,56 @@ impl SubscriptionSpec {
     }
 }
 
-/// What an attempt is about.
-#[derive(Debug, Clone)]
-struct Goal {
-    transaction: String,
-    /// What is left.
-    from: Option<InstalledRelease>,
-    to: InstalledRelease,
-    /// `None` when it is unpacked already.
-    release: Option<Arc<Release>>,
-    /// It is made from the installed release and a patch.
-    is_patched: bool,
-    /// Why that was not possible.
-    why_unpatched: Option<String>,
-    direction: InstallDirection,
-    attempts: u32,
-    /// Why it goes back.
-    why: Option<String>,
-    /// What an earlier run of the node left of probation.
-    left_ms: Option<u64>,
-    /// What comes back runs already.
-    runs: bool,
-    /// The last output of its commands, and how many were reported.
-    said: (String, u32),
-    phase: Phase,
-}
-
-impl Goal {
-    /// The beginning of an attempt that goes forward.
-    fn new(transaction: String, from: Option<InstalledRelease>, to: InstalledRelease) -> Self {
-        Self {
-            transaction,
-            from,
-            to,
-            release: None,
-            is_patched: false,
-            why_unpatched: None,
-            direction: InstallDirection::Forward,
-            attempts: 0,
-            why: None,
-            left_ms: None,
-            runs: false,
-            said: (String::new(), 0),
-            phase: Phase::Working,
-        }
-    }
-}
-
-/// What an attempt waits for.
-#[derive(Debug, Clone)]
-enum Phase {
-    /// Pieces, or the end of a step on disk.
-    Working,
-    /// Who is asked before the switch.
-    Ready(Ready),
-    /// The end of the activation.
-    Starting { since_ms: u64 },
-    /// The end of probation.
-    Watched(Box<Probation>),
-    /// The next try.
-    Waiting,
-}
-
-/// What could not be done, through no fault of the release, and is tried again.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Retry {
-    pub artifact: Digest,
-    /// What is in the way.
-    pub reason: String,
-    /// Monotonic milliseconds of the next try.
-    pub at_ms: u64,
-    /// How often it failed in a row.
-    pub count: u32,
+/// The state of the program in an install directory, as far as the node controls it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ProgramState {
+    /// No inspection has shown yet whether the program has survived the start of the node.
+    Unchecked,
+    Running,
+    /// The program must be started again.
+    Ended,
+    Stopping,
+    /// The node has stopped the program for another product.
+    Stopped,
 }
 
 #[derive(Debug)]
 pub struct Subscription {
-    /// What it follows.
     pub spec: SubscriptionSpec,
-    /// The seed assigned it to this machine. Otherwise the machine's own settings name it.
+    /// Whether the seed assigned the product to this machine. Otherwise the machine's own settings name it.
     pub is_assigned: bool,
-    pub state: InstallState,
+    /// The release that passed its probation last.
     pub installed: Option<InstalledRelease>,
     pub previous: Option<InstalledRelease>,
-    /// Why it stands there, for people.
+    /// A description of the state, for people.
     pub reason: String,
-    /// The planner's last word.
-    pub decision: Option<Decision>,
-    /// Artifacts that failed here, and what went wrong.
-    pub quarantine: BTreeMap<Digest, String>,
-    /// How often the last of them failed in a row.
-    failures: u32,
-    /// How long they are not tried again. `None`: to be computed after the last failure.
-    barred: Option<WallTimer>,
-    /// What an operator keeps from being installed.
+    /// The last plan.
+    pub plan: Option<Plan>,
     pub holds: Holds,
-    /// How a release is started, and what proves that it works.
-    pub trial: ActivationSettings,
-    /// What an operator asked for last.
-    pub wish: Option<Wish>,
-    /// What a seed hears of installs here: how the last one went.
+    pub settings: ActivationSettings,
+    /// The last request of an operator.
+    pub request: Option<OperatorRequest>,
+    /// The last install attempt, as reported to a seed.
     pub(crate) last: Option<InstallReport>,
-    /// The results of recent releases here, as a seed gets them.
+    /// The results of recent releases, as reported to a seed.
     pub(crate) results: Vec<InstallResult>,
-    /// The artifact for which an operator does not wait for the rollout.
-    pub(crate) skip_rollout: Option<Digest>,
-    /// The machine is in a group of which only some install at once.
+    /// Whether the machine is in a rolling update group.
     pub(crate) takes_turns: bool,
-    /// Another product, whose place it takes, is still there and must go first.
-    pub(crate) replaces: bool,
-    goal: Option<Goal>,
-    retries: Vec<Retry>,
-    look: inspection::LastLook,
-    /// What is to be done, in this order.
+    pub(crate) assignment: Assignment,
+    pub(crate) predecessor: Option<Predecessor>,
+    /// A release that runs without having passed a probation: it was found in place, or yanked during its first one.
+    unproven: Option<InstalledRelease>,
+    /// The releases that have passed a probation in this directory.
+    proven: Vec<InstalledRelease>,
+    /// The assigned channel from which the installed release came.
+    source_channel: Option<Channel>,
+    program: ProgramState,
+    attempt: Option<InstallAttempt>,
+    /// The last journal entry, without its outcome.
+    journal: Option<JournalEntry>,
+    quarantine: BTreeMap<Digest, QuarantineEntry>,
+    backoffs: Vec<StepBackoff>,
+    inspection: inspection::InspectionState,
     effects: Vec<Effect>,
 }
 
@@ -219,8 +147,18 @@ pub fn release_dir(release: &Release) -> String {
     format!("{}-{}", release.id.version, release.artifact.short())
 }
 
+fn tree_of(release: &Release) -> InstalledRelease {
+    let (version, artifact) = (release.id.version.clone(), release.artifact);
+    InstalledRelease { version, artifact, release_dir: release_dir(release) }
+}
+
+/// The id of the attempt with this [number](InstallReport::number).
+pub(crate) fn transaction_id(number: u64) -> String {
+    format!("{number:016x}")
+}
+
 impl Subscription {
-    /// What is to be done since this was called last.
+    /// Returns the effects since the last call, in order.
     pub(crate) fn take_effects(&mut self) -> Vec<Effect> {
         std::mem::take(&mut self.effects)
     }
@@ -231,221 +169,199 @@ impl Subscription {
         }
     }
 
-    fn tell(&mut self, kind: EventKind, version: Version, text: String) {
+    fn emit(&mut self, kind: EventKind, version: Version, text: String) {
         let product = Some(self.spec.product.clone());
         self.effects.push(Effect::Event(NodeEvent { kind, product, version: Some(version), peer: None, text }));
     }
 
-    /// In a step past which the node must go on, or back, before anything else.
-    pub fn is_busy(&self) -> bool {
-        self.state.is_uninterruptible()
+    pub fn state(&self) -> InstallState {
+        self.attempt.as_ref().map_or_else(|| self.idle_state(), InstallAttempt::word)
     }
 
-    /// Where it stands, for people: `Quarantined` if it rests because the release that is offered failed here.
-    pub fn standing(&self) -> InstallState {
-        let blocked = self.decision.as_ref().filter(|decision| decision.verdict == Verdict::Blocked);
-        let offered = blocked.and_then(|decision| decision.offered.as_ref());
-        let has_failed = offered.is_some_and(|release| self.quarantine.contains_key(&release.artifact));
-        if has_failed && self.state == self.rest() { InstallState::Quarantined } else { self.state }
+    fn idle_state(&self) -> InstallState {
+        if self.installed.is_some() { InstallState::Committed } else { InstallState::Idle }
+    }
+
+    /// The state for people: `Quarantined` if nothing is under way because the offered release has failed here.
+    pub fn displayed_state(&self) -> InstallState {
+        let mut gates = self.plan.iter().filter(|plan| plan.blocked_by().is_some()).flat_map(|plan| &plan.gates);
+        let has_failed = gates.any(|gate| gate.name == GateName::Quarantine && !gate.open);
+        if has_failed && self.attempt.is_none() { InstallState::Quarantined } else { self.state() }
+    }
+
+    /// The release that `status` and `fleet` list for this directory.
+    pub fn running(&self) -> Option<&InstalledRelease> {
+        self.unproven.as_ref().or(self.installed.as_ref())
+    }
+
+    /// Whether a step is under way that must end before another install begins.
+    pub fn is_busy(&self) -> bool {
+        self.attempt.is_some() && self.wanted().is_none() || self.program == ProgramState::Stopping
+    }
+
+    /// Whether the node is switching to another release, or checking one that it has switched to.
+    pub(crate) fn is_switching(&self) -> bool {
+        let is_local = |cause| matches!(cause, InstallCause::Restart | InstallCause::Adoption);
+        self.is_busy() && self.attempt.as_ref().is_some_and(|attempt| !is_local(attempt.cause))
+    }
+
+    /// Whether the node has stopped this product for a successor.
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.program == ProgramState::Stopped
     }
 
     /// The release whose artifact this subscription needs now.
     pub fn wanted(&self) -> Option<&Arc<Release>> {
-        self.goal.as_ref().and_then(|goal| goal.release.as_ref())
+        self.attempt.as_ref()?.release()
     }
 
-    /// The artifact of the release that is being installed, downloaded or restored.
-    pub fn pursued(&self) -> Option<Digest> {
-        self.goal.as_ref().map(|goal| goal.to.artifact)
+    /// The artifact of the release that is being downloaded, installed or rolled back to.
+    pub fn target_artifact(&self) -> Option<Digest> {
+        self.attempt.as_ref().map(|attempt| attempt.to.artifact)
     }
 
-    /// Whether `artifact` is being unpacked, or waits for the switch.
-    pub(crate) fn is_unpacking(&self, artifact: &Digest) -> bool {
-        self.spec.directory.is_some() && self.state == InstallState::Verified && self.pursued() == Some(*artifact)
+    /// The artifact that is being unpacked, or waits for the switch.
+    fn unpacking(&self) -> Option<&Digest> {
+        self.wanted().filter(|_| self.state() == InstallState::Verified).map(|release| &release.artifact)
     }
 
-    /// Until when the releases in quarantine are not tried again. `None`: they may be.
-    pub(crate) fn barred_until(&mut self, now: UtcTime) -> Option<UtcTime> {
-        let pause_s = (FAILED_S << (3 * self.failures.saturating_sub(1).min(4))).min(MAX_FAILED_S);
-        self.barred.get_or_insert(WallTimer::new(now, pause_s)).until(now)
+    fn unpacked_since_ms(&self) -> Option<u64> {
+        let AttemptState::Unpacked { since_ms, .. } = self.attempt.as_ref()?.state else { return None };
+        Some(since_ms)
     }
 
-    /// The pause began at a wrong time.
-    pub(crate) fn begin_pause_again(&mut self) {
-        self.barred = None;
-    }
-
-    /// What is not tried again yet.
-    pub(crate) fn put_off(&self, now_ms: u64) -> impl Iterator<Item = &Retry> {
-        self.retries.iter().filter(move |retry| now_ms < retry.at_ms)
-    }
-
-    /// Begins installing (or holding) `release`, unless that is under way; supersedes an older goal. `patch`: how it is
-    /// fetched.
-    pub(crate) fn pursue(&mut self, release: &Arc<Release>, transaction: String, patch: Option<&PatchStep>) {
-        if self.is_busy() || self.pursued() == Some(release.artifact) {
-            return;
-        }
-        self.abandon();
-        let to = InstalledRelease {
-            version: release.id.version.clone(),
-            artifact: release.artifact,
-            release_dir: release_dir(release),
-        };
-        self.goal = Some(Goal { release: Some(release.clone()), ..Goal::new(transaction, self.installed.clone(), to) });
-        self.enter(InstallState::Fetching);
-        // At a later try it is here already.
-        if self.retries.iter().all(|retry| retry.artifact != release.artifact) {
-            let how = patch.map(|patch| format!(" as a {patch}")).unwrap_or_default();
-            self.tell(EventKind::FetchStarted, release.id.version.clone(), format!("fetching {}{how}", release.id));
-        }
-    }
-
-    /// Gives up a goal that is not needed any more. From `Armed` on it is carried through instead.
+    /// Abandons an attempt that has not reached the switch.
     pub(crate) fn abandon(&mut self) {
-        if self.goal.is_some() && !self.is_busy() {
-            let is_unpacked = self.ready().is_some();
-            self.drop_goal();
-            if is_unpacked {
-                self.collect();
-            }
+        let is_unpacked = self.unpacked_since_ms().is_some();
+        if self.wanted().is_some() {
+            self.drop_attempt();
+        }
+        if is_unpacked {
+            self.collect();
         }
     }
 
-    /// Nothing is under way any more, after a restart neither.
-    fn drop_goal(&mut self) {
-        let is_written = self.is_busy();
-        self.state = self.rest();
-        if is_written {
-            self.write_line(None);
+    /// Ends the attempt without an outcome.
+    fn drop_attempt(&mut self) {
+        if self.wanted().is_none() {
+            self.write_journal(self.idle_state(), None);
         }
-        if let Some(Goal { transaction, .. }) = self.goal.take() {
+        if let Some(InstallAttempt { transaction, .. }) = self.attempt.take() {
             self.install(InstallEffect::Discard { transaction });
         }
     }
 
-    /// The state in which nothing is under way.
-    fn rest(&self) -> InstallState {
-        if self.installed.is_some() { InstallState::Committed } else { InstallState::Idle }
-    }
-
-    /// Something could not be done, through no fault of the release: it is tried again, at first soon, then less and less
-    /// often. Before the switch it is begun anew, unless something newer is offered by then. People are told once.
-    fn retry_later(&mut self, reason: &str, now_ms: u64) {
-        let Some(goal) = &mut self.goal else { return };
-        goal.phase = Phase::Waiting;
-        let (artifact, version) = (goal.to.artifact, goal.to.version.clone());
-        let before = self.retries.iter().position(|retry| retry.artifact == artifact);
-        let count = before.map_or(1, |at| self.retries.remove(at).count.saturating_add(1));
-        let pause_ms = (RETRY_MS << (count - 1).min(16)).min(MAX_RETRY_MS);
-        if self.retries.len() == MAX_RETRIES {
-            self.retries.remove(0);
-        }
-        let at_ms = now_ms.saturating_add(pause_ms);
-        self.retries.push(Retry { artifact, reason: reason.to_owned(), at_ms, count });
-        self.reason = format!("{version} waits: {reason}; next try in {} s", pause_ms.div_ceil(1_000));
-        if count == 1 {
-            self.tell(EventKind::InstallPostponed, version, self.reason.clone());
-        }
-        if matches!(self.state, InstallState::Verified | InstallState::Armed) {
-            self.drop_goal();
-        }
-    }
-
-    /// Enters a state of the attempt that is under way, and writes it down if a restart must know it.
-    fn enter(&mut self, state: InstallState) {
-        self.state = state;
-        let Some(goal) = &self.goal else { return };
-        let version = &goal.to.version;
-        self.reason = match state {
-            InstallState::Fetching => format!("fetching {version}"),
-            InstallState::Verified => format!("unpacking {version}"),
-            InstallState::Probation => format!("{version} is on probation"),
-            InstallState::RollingBack => {
-                let why = goal.why.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
-                format!("rolling back to {version}{why}")
-            }
-            _ => format!("switching to {version}"),
+    /// Enters a state of the current attempt, and writes it to the journal if a restart must know it.
+    fn enter(&mut self, state: AttemptState) {
+        let Some(attempt) = &mut self.attempt else { return };
+        let version = &attempt.to.version;
+        self.reason = match (&state, &attempt.reason) {
+            (AttemptState::Fetching { .. }, _) => format!("fetching {version}"),
+            _ if self.spec.directory.is_none() => "held and served".to_owned(),
+            (AttemptState::Unpacking { .. } | AttemptState::Unpacked { .. }, _) => format!("unpacking {version}"),
+            (AttemptState::Starting { .. }, _) => format!("starting {version}"),
+            (AttemptState::Probation { .. }, _) => format!("{version} is on probation"),
+            (_, Some(reason)) => format!("rolling back to {version}: {reason}"),
+            (_, None) => format!("switching to {version}"),
         };
-        if self.is_busy() {
-            self.write_line(None);
+        // One entry covers the switch and the start of a rollback.
+        let is_written = attempt.cause.is_rollback() && matches!(state, AttemptState::Starting { .. });
+        attempt.state = state;
+        if self.state().is_uninterruptible() && !is_written {
+            self.write_journal(self.state(), None);
         }
     }
 
-    /// Writes a journal line of the attempt that is under way.
-    fn write_line(&mut self, outcome: Option<AttemptOutcome>) {
-        let Some((goal, directory)) = self.goal.as_ref().zip(self.spec.directory.clone()) else { return };
-        let remaining_ms = match &goal.phase {
-            Phase::Watched(probation) => Some(probation.remaining_ms()),
-            _ => goal.left_ms,
+    /// Writes a journal entry for the current attempt.
+    fn write_journal(&mut self, state: InstallState, outcome: Option<AttemptOutcome>) {
+        let Some((attempt, directory)) = self.attempt.as_ref().zip(self.spec.directory.clone()) else { return };
+        let remaining_ms = match &attempt.state {
+            AttemptState::Probation { probation, .. } => Some(probation.remaining_ms()),
+            _ => None,
         };
-        let mut line = JournalEntry {
-            directory,
-            product: self.spec.product.clone(),
-            state: self.state,
-            transaction: goal.transaction.clone(),
-            from: goal.from.clone(),
-            to: Some(goal.to.clone()),
-            attempts: goal.attempts,
-            direction: goal.direction,
+        let mut entry = JournalEntry {
+            from: attempt.from.clone(),
+            to: Some(attempt.to.clone()),
+            attempts: attempt.starts,
+            direction: attempt.cause.direction(),
             remaining_ms,
-            reason: goal.why.clone(),
-            last: None,
-            results: Vec::new(),
+            reason: attempt.reason.clone(),
+            channel: self.source_channel.clone(),
             outcome,
+            ..JournalEntry::new(directory, self.spec.product.clone(), state, attempt.transaction.clone())
         };
-        match told(&line) {
-            Some(told) => self.last = Some(told),
-            // Something on the machine has ended it. That says nothing about the release.
-            None if !self.is_busy() => _ = self.last.take_if(|last| last.outcome == InstallOutcome::Began),
+        match report::of(&entry) {
+            Some(report) => self.last = Some(report),
+            // A problem on the machine has ended the attempt. That says nothing about the release.
+            None if !state.is_uninterruptible() => _ = self.last.take_if(|last| last.outcome == InstallOutcome::Began),
             None => {}
         }
         if let Some(result) = self.last.as_ref().and_then(InstallResult::of) {
             result.record_in(&mut self.results);
         }
-        line.last.clone_from(&self.last);
-        line.results.clone_from(&self.results);
-        self.effects.push(Effect::Journal(Box::new(line)));
+        (entry.last, entry.results) = (self.last.clone(), self.results.clone());
+        self.journal = Some(JournalEntry { outcome: None, ..entry.clone() });
+        self.effects.push(Effect::Journal(Box::new(entry)));
     }
 
-    /// Writes down and tells what an attempt came to, and ends it; `self` is as it is from now on.
-    fn end(&mut self, goal: Goal, outcome: AttemptOutcome) {
-        let (kind, version, text) = (outcome.kind, outcome.version.clone(), outcome.text.clone());
-        // To go back proves nothing: the release that failed, or was put off, may have the same bytes under a newer version.
-        if kind == EventKind::Installed {
-            self.quarantine.remove(&goal.to.artifact);
+    /// Writes the last journal entry again, if `change` or the source channel makes it differ.
+    fn amend_journal(&mut self, change: impl FnOnce(&mut JournalEntry)) {
+        let Some(before) = &mut self.journal else { return };
+        let mut entry = JournalEntry { channel: self.source_channel.clone(), ..before.clone() };
+        change(&mut entry);
+        if std::mem::replace(before, entry.clone()) != entry {
+            self.effects.push(Effect::Journal(Box::new(entry)));
         }
+    }
+
+    /// Ends the attempt, with its target as the installed release.
+    fn end_installed(&mut self, kind: EventKind, text: String) {
+        let Some(to) = self.attempt.as_ref().map(|attempt| attempt.to.clone()) else { return };
+        if let Some(left) = self.installed.replace(to.clone()).filter(|left| *left != to) {
+            self.previous = Some(left);
+        }
+        // A rollback proves nothing: the release that failed may have the same bytes under a newer version.
+        if kind == EventKind::Installed {
+            self.quarantine.remove(&to.artifact);
+        }
+        if !self.proven.contains(&to) {
+            self.proven.push(to.clone());
+        }
+        self.unproven = None;
+        let outcome = AttemptOutcome::new(kind, to.version.clone(), text);
+        self.end(AttemptOutcome { installed: Some((to, self.previous.clone())), ..outcome });
+    }
+
+    /// Ends the attempt, and reports its outcome.
+    fn end(&mut self, outcome: AttemptOutcome) {
+        let AttemptOutcome { kind, version, text, .. } = outcome.clone();
+        let target = self.target_artifact();
         self.reason.clone_from(&text);
-        self.retries.retain(|retry| retry.artifact != goal.to.artifact || kind == EventKind::InstallPostponed);
-        self.attempt_ended(kind, &text);
+        self.backoffs.retain(|backoff| Some(backoff.artifact) != target || kind == EventKind::InstallPostponed);
+        self.end_request_with(&outcome);
         // The event of an alarm is written to the history by itself.
-        self.goal = Some(goal);
-        self.write_line(Some(outcome).filter(|_| kind != EventKind::Alarm));
-        self.goal = None;
-        self.tell(kind, version, text);
+        self.write_journal(self.idle_state(), Some(outcome).filter(|_| kind != EventKind::Alarm));
+        self.attempt = None;
+        self.emit(kind, version, text);
         self.collect();
     }
 
-    /// Has what nothing needs any more removed.
+    /// Has the trees removed that are no longer needed.
     fn collect(&mut self) {
         let keep = self.installed.iter().chain(&self.previous).map(|installed| installed.release_dir.clone()).collect();
         self.install(InstallEffect::Collect { keep });
     }
 
-    /// What a command of the operator said, for whoever looks at the events of this node; said again only
-    /// when it changed. It never gets into what leaves the machine.
-    pub(crate) fn said(&mut self, transaction: &str, who: &str, output: &str) {
+    /// Emits the output of a configured command as an event, unless it is a repetition. The output never leaves the
+    /// machine.
+    fn report_output(&mut self, transaction: &str, command: &str, output: &str) {
         let output = output.trim();
-        let goal = self.goal.as_mut().filter(|goal| goal.transaction == transaction && !output.is_empty());
-        let Some(goal) = goal else { return };
-        let text = format!("{who} of {} said: {output}", goal.to.version);
-        let (last, count) = &mut goal.said;
-        if *last == text || *count >= MAX_SAID {
-            return;
+        let attempt = self.attempt.as_mut().filter(|attempt| attempt.transaction == transaction && !output.is_empty());
+        let Some(InstallAttempt { to, output: (last, count), .. }) = attempt else { return };
+        let (version, text) = (to.version.clone(), format!("{command} of {} said: {output}", to.version));
+        if *last != text && *count < MAX_OUTPUTS {
+            (*last, *count) = (text.clone(), *count + 1);
+            self.emit(EventKind::CommandOutput, version, text);
         }
-        last.clone_from(&text);
-        *count += 1;
-        let version = goal.to.version.clone();
-        self.tell(EventKind::CommandOutput, version, text);
     }
 }

@@ -31,14 +31,14 @@ mod zone;
 pub use self::activation::{
     Activation, ActivationSettings, DEFAULT_MAX_ATTEMPTS, HealthPolicy, HealthProbe, PreInstallHook, StartMethod,
 };
-pub use self::command::OperatorCommand;
+pub use self::command::{OperatorCommand, RollbackOptions};
 pub use self::device::{DeviceInput, DeviceKey, DeviceRecord, DeviceReport};
 pub use self::effect::{Effect, LearnedFacts, MembershipRecord, PeerBan, SaveItem, SecurityFloor, StoreEffect};
 pub use self::event::{EventKind, HistoryRow, NodeEvent};
 pub use self::input::{Input, LeaseStatus, Now, SavedState};
 pub use self::install::{
-    FailureCause, HoldChange, HookContext, HookDeferral, InstallEffect, InstallResponse, StepFailure, TreeDamage,
-    TreeInspection,
+    DiskState, FailureCause, HoldChange, HookContext, HookDeferral, InstallEffect, InstallResponse, ProgramFault,
+    StepFailure, TreeDamage, TreeInspection,
 };
 pub use self::journal::{AttemptOutcome, InstallDirection, InstallState, InstalledRelease, JournalEntry};
 pub(crate) use self::network::MetaResult;

@@ -23,11 +23,11 @@ mod render;
 /// A `PRODUCT[:CHANNEL]` argument.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ChannelSpec {
-    product: Product,
-    channel: Option<Channel>,
+    pub(super) product: Product,
+    pub(super) channel: Option<Channel>,
 }
 
-fn parse_spec(text: &str) -> Result<ChannelSpec, String> {
+pub(super) fn parse_spec(text: &str) -> Result<ChannelSpec, String> {
     let (product, channel) = match text.split_once(':') {
         Some((product, channel)) => (product, Some(channel)),
         None => (text, None),

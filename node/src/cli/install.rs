@@ -6,6 +6,7 @@ use clap::Args;
 use semver::Version;
 use updraft_protocol::names::{Product, parse_version};
 
+use super::channel::{ChannelSpec, parse_spec};
 use super::release_spec::ReleaseSpec;
 use super::{CommandError, ExitCode, GlobalArgs, Output, api};
 use crate::control::messages::ApiRequest;
@@ -17,21 +18,25 @@ pub(crate) struct InstallArgs {
     #[arg(value_name = "PRODUCT[@VERSION]")]
     release: ReleaseSpec,
     /// Do not wait for the staged rollout, a maintenance window, the pre-install hook or a turn in a rolling update.
-    /// Pauses, yanks, security floors and holds on the product still apply
+    /// Pauses, halts, yanks, security floors and holds on the product still apply
     #[arg(long)]
     now: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct RollbackArgs {
-    /// The product
-    product: Product,
+    /// The product, and its channel if this machine follows several
+    #[arg(value_name = "PRODUCT[:CHANNEL]", value_parser = parse_spec)]
+    install: ChannelSpec,
     /// Roll back to this version [default: the previous one]
     #[arg(long, value_name = "V", value_parser = parse_version)]
     to: Option<Version>,
     /// Do not hold the current version, so that the channel can install it again
     #[arg(long)]
     no_hold: bool,
+    /// Roll back even to a release that is yanked or below the security floor
+    #[arg(long)]
+    force: bool,
     /// Do not ask for confirmation; required without a terminal
     #[arg(long, short)]
     yes: bool,
@@ -78,11 +83,12 @@ pub(crate) fn roll_back(
     output: &mut Output,
 ) -> Result<ExitCode, CommandError> {
     let to = args.to.as_ref().map_or_else(|| "the previous release".to_owned(), ToString::to_string);
-    if !output.confirm(args.yes, &format!("Roll {} back to {to}?", args.product))? {
+    let ChannelSpec { product, channel } = args.install;
+    if !output.confirm(args.yes, &format!("Roll {product} back to {to}?"))? {
         output.note("nothing was changed");
         return Ok(ExitCode::NothingToDo);
     }
-    let request = ApiRequest::Rollback { product: args.product, to: args.to, hold: !args.no_hold };
+    let request = ApiRequest::Rollback { product, channel, to: args.to, hold: !args.no_hold, force: args.force };
     switch_release("rolled back to", &request, global, output)
 }
 

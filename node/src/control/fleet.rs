@@ -17,7 +17,7 @@ use super::views::Schema;
 use crate::config::NodeRole;
 pub use crate::engine::fleet::machine_status::MachineState;
 pub(crate) use crate::engine::fleet::machine_status::MachineStatus;
-pub(crate) use crate::engine::install::gates::{GateName, OpenedBy};
+pub(crate) use crate::engine::install::plan::{GateName, OpenedBy};
 
 /// Maximum number of machines in one response. A page holds fewer if their entries are large.
 pub(crate) const MAX_LISTED_NODES: u32 = 1_024;

@@ -68,12 +68,18 @@ pub enum ApiRequest {
     /// Rolls back to a release that is still on the disk. Returns `ApiResponse::Install`.
     Rollback {
         product: Product,
+        /// The channel whose install is rolled back. Needed if the machine follows several channels of the product.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        channel: Option<Channel>,
         /// The version to roll back to. Defaults to the previous version.
         #[serde(default, deserialize_with = "optional_version_from_json")]
         to: Option<Version>,
         /// Put a hold on the version that is rolled back, so that it is not installed again.
         #[serde(default = "yes")]
         hold: bool,
+        /// Accept a release that is yanked or below the security floor.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        force: bool,
     },
     /// Blocks installs of one version, or of every update. Returns `ApiResponse::Hold`.
     Hold {

@@ -40,11 +40,6 @@ pub(super) fn make_dirs(path: &Path) -> io::Result<()> {
     if path.is_dir() { Ok(()) } else { atomic::make_dirs(path) }
 }
 
-/// Parses the version from the name of a release's directory, `VERSION-HASH8`.
-fn version_of(name: &str) -> Option<semver::Version> {
-    name.rsplit_once('-')?.0.parse().ok()
-}
-
 fn damaged(is_gone: bool, text: String) -> TreeInspection {
     TreeInspection { damage: Some(TreeDamage { is_fatal: is_gone, text }), ..TreeInspection::default() }
 }
@@ -113,14 +108,11 @@ impl InstallDir {
 
     fn inspect_tree(&self, name: &str, every_file: bool) -> io::Result<TreeInspection> {
         let path = self.releases().join(name);
-        let other = self.current().filter(|current| current != name && self.has_release(current));
-        match other {
-            // Somebody switched to another release by hand.
-            Some(_) if self.has_release(name) => return Ok(TreeInspection::default()),
-            // The data directory came from a backup. A repair must not be a downgrade.
-            Some(other) if version_of(&other) > version_of(name) => return Ok(TreeInspection::default()),
+        match self.current() {
+            // The engine follows a link that leads to another release.
+            Some(other) if other != name && self.has_release(&other) => return Ok(TreeInspection::default()),
             _ if !self.has_release(name) => return Ok(damaged(true, format!("{} is missing", path.display()))),
-            _ if self.current().as_deref() == Some(name) => {}
+            Some(current) if current == name => {}
             _ => return Ok(damaged(true, format!("{} does not lead to it", self.current_link().display()))),
         }
         let Some(mut listing) = self.listing(name) else {
@@ -136,7 +128,7 @@ impl InstallDir {
         }
         let some = |paths: &[Vec<u8>]| (!paths.is_empty()).then(|| summarise_paths(paths));
         let (changed, foreign) = (some(&differences.changed), some(&differences.foreign));
-        Ok(TreeInspection { damage: damage(&differences), changed, foreign, duration_ms: 0 })
+        Ok(TreeInspection { damage: damage(&differences), changed, foreign, ..TreeInspection::default() })
     }
 
     /// Fails if the files of the newly unpacked release `name` have changed since it was unpacked.

@@ -142,9 +142,10 @@ impl CrashScenario {
         // Name the version: a peer that resumes by itself may have rolled back already, and would roll forward again.
         let version = |text: &str| Some(text.parse().expect("a version"));
         match self {
-            Self::Rollback | Self::ActivatedRollback => {
-                Some((VERSIONS[1], ApiRequest::Rollback { product, to: version(VERSIONS[0]), hold: true }))
-            }
+            Self::Rollback | Self::ActivatedRollback => Some((
+                VERSIONS[1],
+                ApiRequest::Rollback { product, channel: None, to: version(VERSIONS[0]), hold: true, force: false },
+            )),
             Self::Unhold => Some((VERSIONS[0], ApiRequest::Unhold { product, version: version(VERSIONS[1]) })),
             _ => None,
         }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use updraft_engine::io::{EventKind, Now};
+use updraft_engine::io::{EventKind, Now, OperatorCommand};
 use updraft_protocol::meta::MetaFile;
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::node_status::Labels;
@@ -120,7 +120,7 @@ fn a_product_that_could_not_be_removed_comes_back_when_it_is_assigned_again() {
 }
 
 #[test]
-fn a_renamed_product_replaces_the_old_one_once_it_is_downloaded() {
+fn a_renamed_product_replaces_the_old_one_once_it_is_installed() {
     let mut fleet = AssignedFleet::new(&["site=berlin"]);
     fleet.publish("editor", "1.0.0");
     fleet.assign("editor", "stable", "1.0.0", &["all"], &[]);
@@ -132,10 +132,103 @@ fn a_renamed_product_replaces_the_old_one_once_it_is_downloaded() {
     fleet.until_installed(1, &["writer 1.0.0"]);
     let events = fleet.network.events(1).iter();
     let of_both = events.filter_map(|(_, event)| Some((event.kind, event.product.as_ref()?.as_str())));
-    let steps = [(EventKind::Staged, "writer"), (EventKind::Removed, "editor"), (EventKind::Installed, "writer")];
+    let steps = [(EventKind::Staged, "writer"), (EventKind::Installed, "writer"), (EventKind::Removed, "editor")];
     let found: Vec<_> = of_both.filter(|step| steps.contains(step)).collect();
-    assert_eq!(found, steps, "both never run at once");
+    assert_eq!(found, steps, "the old one stays until the new one works");
     assert!(!fleet.network.run_until(SOON_MS, |network| installed(network, 1).len() != 1), "it does not come back");
+}
+
+/// A machine that starts and checks its products, runs `editor` 1.0.0, and knows `writer` 2.0.0.
+fn before_a_rename() -> AssignedFleet {
+    let mut fleet = AssignedFleet::new(&["site=berlin"]);
+    fleet.network.use_probation(1);
+    fleet.publish("editor", "1.0.0");
+    fleet.publish("writer", "2.0.0");
+    fleet.assign("editor", "stable", "1.0.0", &["all"], &[]);
+    fleet.until_installed(1, &["editor 1.0.0"]);
+    fleet
+}
+
+/// Waits until exactly this program runs on machine 1, and fails if two ever run at once.
+fn until_running(fleet: &mut AssignedFleet, name: &str) {
+    let runs = fleet.network.run_until(SOON_MS, |network| {
+        assert!(network.running_programs(1).len() <= 1, "both may need the same port");
+        network.running_programs(1) == [name]
+    });
+    assert!(runs, "{name} does not run: {:#?}", fleet.network.events(1));
+}
+
+fn reported_gates(fleet: &AssignedFleet) -> Vec<String> {
+    let closed = fleet.network.engine(1).own_record(fleet.network.now()).status.closed;
+    closed.into_iter().map(|closed| format!("{} {}", closed.product, closed.gate)).collect()
+}
+
+fn hold_editor(fleet: &mut AssignedFleet) {
+    let hold = OperatorCommand::Hold { product: product("editor"), version: None, reason: "a fair".to_owned() };
+    fleet.network.command(1, hold);
+}
+
+#[test]
+fn the_old_product_runs_again_if_its_successor_fails_even_across_a_restart() {
+    for is_killed in [false, true] {
+        let mut fleet = before_a_rename();
+        fleet.network.make_unhealthy(1, "2.0.0");
+        fleet.assign("writer", "stable", "2.0.0", &["all"], &["editor"]);
+        fleet.assign("editor", "stable", "1.0.0", &[], &[]);
+        until_running(&mut fleet, "writer");
+        if is_killed {
+            fleet.network.kill(1);
+        }
+        until_running(&mut fleet, "editor");
+        fleet.until_installed(1, &["editor 1.0.0"]);
+        assert!(!fleet.network.emitted(1, EventKind::Removed));
+    }
+}
+
+#[test]
+fn a_hold_on_the_old_product_postpones_its_replacement() {
+    let mut fleet = before_a_rename();
+    hold_editor(&mut fleet);
+    fleet.assign("writer", "stable", "2.0.0", &["all"], &["editor"]);
+    assert!(!fleet.network.run_until(SOON_MS, |network| network.running_programs(1) != ["editor"]));
+    assert_eq!(reported_gates(&fleet), ["writer hold"]);
+    fleet.network.command(1, OperatorCommand::Unhold { product: product("editor"), version: None });
+    until_running(&mut fleet, "writer");
+    fleet.until_installed(1, &["writer 2.0.0"]);
+}
+
+#[test]
+fn a_removal_waits_for_a_hold_and_reports_it() {
+    let mut fleet = before_a_rename();
+    hold_editor(&mut fleet);
+    fleet.assign("editor", "stable", "1.0.0", &[], &[]);
+    assert!(!fleet.network.run_until(SOON_MS, |network| installed(network, 1).is_empty()));
+    assert_eq!(reported_gates(&fleet), ["editor hold"]);
+    fleet.network.command(1, OperatorCommand::Unhold { product: product("editor"), version: None });
+    fleet.until_installed(1, &[]);
+}
+
+#[test]
+fn a_channel_switch_may_lower_the_version_even_after_a_restart_but_only_once() {
+    let mut fleet = AssignedFleet::new(&["ring=shop"]);
+    for version in ["0.9.0", "1.0.0", "1.1.0"] {
+        fleet.publish("editor", version);
+    }
+    fleet.assign("editor", "stable", "1.1.0", &["all"], &[]);
+    fleet.until_installed(1, &["editor 1.1.0"]);
+    hold_editor(&mut fleet);
+    fleet.assign("editor", "beta", "1.0.0", &["ring=shop"], &[]);
+    assert!(
+        fleet
+            .network
+            .run_until(SOON_MS, |network| network.engine(1).subscriptions()[0].spec.channel != Channel::stable())
+    );
+    fleet.network.kill(1);
+    fleet.network.command(1, OperatorCommand::Unhold { product: product("editor"), version: None });
+    fleet.until_installed(1, &["editor 1.0.0"]);
+    fleet.network.kill(1);
+    fleet.assign("editor", "beta", "0.9.0", &["ring=shop"], &[]);
+    assert!(!fleet.network.run_until(SOON_MS, |network| !installed(network, 1).contains("editor 1.0.0")));
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod assigned;
 mod failover;
+mod machine;
 mod members;
 mod memory;
 mod model;

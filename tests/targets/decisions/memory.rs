@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use semver::Version;
 use updraft_engine::install::Recovered;
-use updraft_engine::install::gates::{Decision, GateName, Verdict};
+use updraft_engine::install::plan::{GateName, Plan, PlanVerdict};
 use updraft_engine::io::{
     Effect, EventKind, Input, InstallResponse, Now, PeerBan, SaveItem, StoreEffect, SwarmEffect, SwarmInput,
     TreeInspection,
@@ -163,8 +163,8 @@ impl EngineFixture {
         self.engine.catalog().expect("a set is in force")
     }
 
-    fn decision(&self) -> &Decision {
-        self.engine.subscriptions()[0].decision.as_ref().expect("it was planned")
+    fn decision(&self) -> &Plan {
+        self.engine.subscriptions()[0].plan.as_ref().expect("it was planned")
     }
 
     fn events(&self) -> Vec<(EventKind, &str)> {
@@ -218,7 +218,7 @@ fn a_release_that_changes_is_refused_and_the_rest_of_the_set_stays_in_effect() {
     let (repository, mut forge) = publisher(&["1.0.0", "1.1.0"]);
     let mut machine = EngineFixture::new(repository);
     machine.take(forge.sign(at(0)));
-    assert_eq!(machine.decision().verdict, Verdict::Install);
+    assert_eq!(machine.decision().verdict, PlanVerdict::Install);
     // Only the manifest differs: the artifact's hash is the same.
     let first = release("1.1.0", "first");
     let changed = Release { manifest: ManifestRef { sha256: Digest::ZERO, length: 100 }, ..first.clone() };
@@ -229,8 +229,8 @@ fn a_release_that_changes_is_refused_and_the_rest_of_the_set_stays_in_effect() {
     assert_eq!(view.releases.iter().map(|r| r.id.version.clone()).collect::<Vec<_>>(), [version("1.0.0")]);
     assert!(view.release_of(&first.artifact).is_none());
     assert!(!view.altered.is_empty() && view.refused.keys().eq(&view.altered), "{:?}", view.refused);
-    assert_eq!(machine.decision().verdict, Verdict::Nothing);
-    assert!(machine.engine.subscriptions()[0].state == updraft_engine::io::InstallState::Idle);
+    assert_eq!(machine.decision().verdict, PlanVerdict::Nothing);
+    assert!(machine.engine.subscriptions()[0].state() == updraft_engine::io::InstallState::Idle);
     assert_eq!(machine.event_count(EventKind::ReleaseAltered), 1);
     machine.take(forge.sign(at(2)));
     assert_eq!(machine.event_count(EventKind::ReleaseAltered), 1, "an alarm is told once, not with every head");
@@ -354,14 +354,14 @@ fn only_a_root_that_replaces_the_targets_key_lowers_a_floor() {
     let mut machine = EngineFixture::new(repository);
     set_floor(&mut forge, Some("20.0.0"));
     machine.take(forge.sign(at(0)));
-    assert_eq!(machine.decision().verdict, Verdict::Blocked);
+    assert_eq!(machine.decision().verdict, PlanVerdict::Blocked);
     set_floor(&mut forge, Some("1.0.0"));
     forge.rotate(TopRole::Targets, at(1));
     machine.take(forge.sign(at(1)));
     assert_eq!(machine.view().floors.get(&app()), Some(&version("1.0.0")));
-    assert_eq!(machine.decision().verdict, Verdict::Install);
+    assert_eq!(machine.decision().verdict, PlanVerdict::Install);
     machine.restart();
-    assert_eq!(machine.decision().verdict, Verdict::Install);
+    assert_eq!(machine.decision().verdict, PlanVerdict::Install);
 }
 
 // ---- cost ---------------------------------------------------------------------------------------
@@ -375,7 +375,7 @@ fn inspecting_an_installed_tree_plans_nothing() {
     machine.now.wall = at(0).plus_days(30);
     let answer = InstallResponse::Inspected { release_dir: "1.0.0".to_owned(), found: TreeInspection::default() };
     machine.input(Input::Install { directory: "/virtual".to_owned(), response: answer });
-    assert_eq!(machine.decision().verdict, Verdict::Install);
+    assert_eq!(machine.decision().verdict, PlanVerdict::Install);
     machine.tick_at(machine.now.wall);
-    assert_eq!(machine.decision().verdict, Verdict::Blocked);
+    assert_eq!(machine.decision().verdict, PlanVerdict::Blocked);
 }

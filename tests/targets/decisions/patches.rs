@@ -76,12 +76,7 @@ impl PatchingNode {
             artifact: *old.artifact(),
             release_dir: "1".into(),
         };
-        let recovered = Recovered {
-            current: Some(installed.release_dir.clone()),
-            installed: Some(installed),
-            trial: activation,
-            ..Recovered::default()
-        };
+        let recovered = Recovered { installed: Some(installed), settings: activation, ..Recovered::default() };
         let held = holds.then(|| (old.clone(), Some(Bitmap::full(old.piece_count()))));
         let config = config(PeerId::from_bytes(&[1; 8]).expect("in bounds"), repository, false);
         let now = Now { wall: start(), mono_ms: 0 };
@@ -89,6 +84,8 @@ impl PatchingNode {
             found.artifacts.extend(held);
             found.subscriptions.push((subscription(Some(DIRECTORY)), recovered));
         });
+        // The wait for fresh metadata after a start is over.
+        let now = Now { wall: now.wall.plus_seconds(5), mono_ms: 5_000 };
         let mut node = Self { new, patch, engine, now, effects };
         let address = "/ip4/192.0.2.1/tcp/1".to_owned();
         let (peer, member) = (neighbour(), member());

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use semver::Version;
-use updraft_engine::install::gates::{Asked, Decision, Facts, Gate, GateName, plan};
 use updraft_engine::install::maintenance::OwnWindows;
+use updraft_engine::install::plan::{Gate, GateName, InstallRequest, Plan, PlanInput, ReleaseBackoff, plan};
 use updraft_engine::io::{CommandRefusal, MaintenanceSchedule, TimeWindow, ZoneOffsets};
 use updraft_engine::metadata::catalog::CatalogView;
 use updraft_engine::metadata::clock::build_date;
@@ -14,17 +14,16 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::names::{Channel, Platform, Product};
 use updraft_protocol::node_status::Labels;
 use updraft_protocol::release::Release;
-use updraft_protocol::rollout::ChannelPolicy;
+use updraft_protocol::rollout::{ChannelPause, ChannelPolicy};
 use updraft_protocol::time::UtcTime;
 use updraft_simulation::repository::{self, TestRepository};
 
 mod changes;
-#[cfg(any())]
 mod gates;
 mod history;
 mod impact;
+mod planner;
 mod reports;
-#[cfg(any())]
 mod stepping_stones;
 
 fn at(seconds: i64) -> UtcTime {
@@ -75,49 +74,56 @@ fn pointing_to(number: &str) -> ChannelPolicy {
     repository::offering(version(number))
 }
 
-struct NodeFacts<'a> {
+struct TestMachine<'a> {
     installed: Option<&'a str>,
     id: &'a [u8],
     labels: Labels,
     quarantine: BTreeMap<Digest, String>,
-    skip_rollout: Option<Digest>,
+    /// An operator has run `updraft install --now`.
+    is_immediate: bool,
     windows: OwnWindows,
-    asked: Option<Asked>,
 }
 
-impl Default for NodeFacts<'_> {
+impl Default for TestMachine<'_> {
     fn default() -> Self {
         let (quarantine, windows) = (BTreeMap::new(), OwnWindows::default());
-        let (installed, labels) = (Some("1.0.0"), Labels::new());
-        Self { installed, id: b"node", labels, quarantine, skip_rollout: None, windows, asked: None }
+        Self { installed: Some("1.0.0"), id: b"node", labels: Labels::new(), quarantine, is_immediate: false, windows }
     }
 }
 
-fn decide(view: &CatalogView, node: &NodeFacts<'_>, now: UtcTime) -> Decision {
+fn decide(view: &CatalogView, node: &TestMachine<'_>, now: UtcTime) -> Plan {
     let (product, channel, platform) = (app(), Channel::stable(), Platform::any());
     let installed = node.installed.map(version);
-    let facts = Facts {
-        product: &product,
-        channel: &channel,
-        platform: &platform,
+    let until = Some(now.plus_days(1));
+    let request = InstallRequest { version: None, is_immediate: true };
+    let input = PlanInput {
         installed: installed.as_ref(),
         node_id: Some(node.id),
-        labels: &node.labels,
-        quarantine: Some((&node.quarantine, now.plus_days(1))),
-        skip_rollout: node.skip_rollout.as_ref(),
-        holds: None,
-        put_off: Vec::new(),
-        window: Some(&node.windows),
-        asked: node.asked.as_ref(),
+        quarantine: node
+            .quarantine
+            .iter()
+            .map(|(artifact, reason)| ReleaseBackoff { artifact: *artifact, reason, until })
+            .collect(),
+        request: node.is_immediate.then_some(&request),
+        windows: Some(&node.windows),
+        ..PlanInput::new(&product, &channel, &platform, &node.labels)
     };
-    plan(view, &facts, now)
+    plan(Some(view), &input, now)
 }
 
-fn gate(decision: &Decision, name: GateName) -> &Gate {
+fn staged(number: &str, stages: &str, start: UtcTime) -> ChannelPolicy {
+    repository::offering_in_stages(version(number), stages, start)
+}
+
+fn paused(policy: ChannelPolicy) -> ChannelPolicy {
+    ChannelPolicy { pause: Some(ChannelPause { since: at(0), reason: None }), ..policy }
+}
+
+fn gate(decision: &Plan, name: GateName) -> &Gate {
     decision.gates.iter().find(|gate| gate.name == name).unwrap_or_else(|| panic!("no {name:?}: {decision:#?}"))
 }
 
-fn offered(decision: &Decision) -> Option<String> {
+fn offered(decision: &Plan) -> Option<String> {
     decision.offered.as_ref().map(|release| release.id.version.to_string())
 }
 

@@ -89,7 +89,6 @@ impl PublishedReleases {
                 let recovered = Recovered {
                     installed: Some(self.installed(current)),
                     previous: previous.map(|version| self.installed(version)),
-                    current: Some(current.to_owned()),
                     ..Recovered::default()
                 };
                 vec![(subscription(Some("/opt/app")), recovered)]

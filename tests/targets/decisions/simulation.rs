@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use updraft_engine::EngineConfig;
-use updraft_engine::io::{Effect, EventKind, Input, Now, OperatorCommand, SaveItem, StoreEffect};
+use updraft_engine::io::{Effect, EventKind, Input, Now, OperatorCommand, RollbackOptions, SaveItem, StoreEffect};
 use updraft_protocol::names::Product;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
@@ -124,8 +124,7 @@ fn a_log_of_inputs_replays_a_whole_run() {
         2,
         OperatorCommand::RollBack {
             product: product.clone(),
-            to: None,
-            hold: true,
+            options: RollbackOptions { hold: true, ..RollbackOptions::default() },
             kept: BTreeMap::new(),
             request_id: 1,
         },

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use updraft::engine::io::{InstallDirection, InstallState, JournalEntry};
+use updraft::engine::io::{InstallState, JournalEntry};
 use updraft::{InstallDir, PackOptions, StateDb, pack};
 use updraft_protocol::release::{ArtifactFormat, Release};
 use updraft_simulation::repository::release_of;
@@ -126,19 +126,13 @@ impl InstallBench {
 
     fn journal(&self, state: InstallState) {
         let line = JournalEntry {
-            directory: self.directory.to_str().expect("UTF-8").to_owned(),
-            product: self.release.id.product.clone(),
-            state,
-            transaction: "1".to_owned(),
-            from: None,
-            to: None,
             attempts: 0,
-            direction: InstallDirection::Forward,
-            remaining_ms: None,
-            reason: None,
-            last: None,
-            results: Vec::new(),
-            outcome: None,
+            ..JournalEntry::new(
+                self.directory.to_str().expect("UTF-8").to_owned(),
+                self.release.id.product.clone(),
+                state,
+                "1".to_owned(),
+            )
         };
         self.state.journal(&line, updraft_tests::now()).expect("written");
     }

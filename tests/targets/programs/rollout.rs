@@ -8,7 +8,7 @@ use updraft::control::channels::{ChannelChangeView, ChannelRequest, ChannelRow, 
 use updraft::control::fleet::{FleetRequest, FleetView, MachineState};
 use updraft::control::messages::{ApiRequest, ErrorBody};
 use updraft::control::views::StatusView;
-use updraft::engine::install::gates::GateName;
+use updraft::engine::install::plan::GateName;
 use updraft::engine::io::{ActivationSettings, HealthPolicy, HealthProbe};
 use updraft::engine::publish::policy::{Change, Setting, Settings};
 use updraft::{NodeConfig, RunningNode, SubscriptionConfig};

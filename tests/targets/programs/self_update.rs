@@ -216,7 +216,7 @@ fn programs_that_do_not_start_are_rolled_back_and_reported_and_the_next_one_is_i
     for (version, script) in broken {
         site.publish(version, ReleaseBinary::Script(script), GOOD);
         let words = site.rolled_back_from(version);
-        assert!(words.contains("rolled back while the node did not run: the node "), "{words}");
+        assert!(words.contains("rolled back from outside the node: the node "), "{words}");
     }
     let log = site.launcher().stderr();
     assert_eq!(log.matches("failed 2 times; rolling back to 1.0.0").count(), 2, "{log}");

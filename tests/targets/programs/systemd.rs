@@ -230,7 +230,7 @@ fn a_node_in_the_unit_that_it_restarts_comes_back_as_the_next_one() {
     });
     publish("1.2.0", ReleaseBinary::Script("exit 3"));
     let reason = site.until_rolled_back("1.1.0", "1.2.0");
-    assert!(reason.contains("rolled back while the node did not run"), "{reason}");
+    assert!(reason.contains("rolled back from outside the node"), "{reason}");
     machine.until(NODE, "ActiveState", "active");
     assert_eq!(runs(), ["1.1.0"]);
     publish("1.3.0", ReleaseBinary::Program);

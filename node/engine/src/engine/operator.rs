@@ -1,12 +1,15 @@
 //! Handles the commands of an operator.
 
+use std::collections::BTreeSet;
+
 use rand::RngExt as _;
 use semver::Version;
 use updraft_protocol::digest::Digest;
-use updraft_protocol::names::Product;
+use updraft_protocol::names::{Channel, Product};
 
 use super::Engine;
-use crate::install::Subscription;
+use crate::install::plan::InstallRequest;
+use crate::install::{PlanContext, Subscription, transaction_id};
 use crate::io::{CommandRefusal, Now, OperatorCommand};
 
 impl Engine {
@@ -16,27 +19,37 @@ impl Engine {
             OperatorCommand::Fetch(release) => self.request_artifact(&release.artifact, now),
             OperatorCommand::Install { product, version, skip_rollout, request_id } => {
                 self.poll_web_seeds_now(now);
-                self.for_each_install(&product, |subscription, _| {
-                    subscription.install_now(version.as_ref(), skip_rollout, request_id)
+                let request = InstallRequest { version, is_immediate: skip_rollout };
+                self.for_each_install(&product, None, now, |subscription, context| {
+                    subscription.request_install(request_id, &request, context)
                 })?;
             }
-            OperatorCommand::RollBack { product, to, hold, kept, request_id } => {
-                self.for_each_install(&product, |subscription, transaction| {
+            OperatorCommand::CancelInstall(id) => {
+                self.each_subscription(|subscription| subscription.cancel_request(id));
+            }
+            OperatorCommand::RollBack { product, options, kept, request_id } => {
+                if options.channel.is_none() {
+                    self.require_one_channel(&product)?;
+                }
+                let transaction = transaction_id(self.rng.random());
+                self.for_each_install(&product, options.channel.as_ref(), now, |subscription, context| {
                     let kept = subscription.spec.directory.as_ref().and_then(|directory| kept.get(directory));
                     let kept = kept.map_or(&[][..], Vec::as_slice);
-                    subscription.roll_back_to(to.as_ref(), kept, hold, transaction, request_id)
+                    subscription.request_rollback((request_id, transaction.clone()), &options, kept, context)
                 })?;
             }
             OperatorCommand::Hold { product, version, reason } => {
-                self.for_each_install(&product, |subscription, _| {
+                self.for_each_install(&product, None, now, |subscription, _| {
                     subscription.hold(version.as_ref(), &reason);
                     Err(nothing_to_do(&product, version.as_ref(), "is held already, for that reason"))
                 })?;
             }
-            OperatorCommand::Unhold { product, version } => self.for_each_install(&product, |subscription, _| {
-                subscription.unhold(version.as_ref());
-                Err(nothing_to_do(&product, version.as_ref(), "is not held"))
-            })?,
+            OperatorCommand::Unhold { product, version } => {
+                self.for_each_install(&product, None, now, |subscription, _| {
+                    subscription.unhold(version.as_ref());
+                    Err(nothing_to_do(&product, version.as_ref(), "is not held"))
+                })?;
+            }
             OperatorCommand::TrustClock => self.trust_clock(now)?,
             OperatorCommand::TrustMetadata => self.trust_metadata()?,
             OperatorCommand::Unban(peer) => self.unban(&peer)?,
@@ -59,26 +72,42 @@ impl Engine {
         }
     }
 
-    /// Applies `action` to every subscription that installs `product`, each with a new transaction id. A refusal is an
-    /// error only if no subscription changes.
+    /// Fails if this node installs `product` from several channels.
+    fn require_one_channel(&self, product: &Product) -> Result<(), CommandRefusal> {
+        let specs = self.subscriptions.iter().map(|subscription| &subscription.spec);
+        let installs = specs.filter(|spec| spec.installs(product, None));
+        let names: BTreeSet<String> =
+            installs.map(|spec| format!("`updraft rollback {product}:{}`", spec.channel)).collect();
+        if names.len() <= 1 {
+            return Ok(());
+        }
+        let choices = Vec::from_iter(names).join(" or ");
+        Err(format!("this machine installs {product} from several channels; name one: {choices}").into())
+    }
+
+    /// Applies `action` to every subscription that installs `product`, from `channel` if one is given. A refusal is an
+    /// error only if no subscription accepts the command or changes.
     fn for_each_install(
         &mut self,
         product: &Product,
-        mut action: impl FnMut(&mut Subscription, String) -> Result<(), CommandRefusal>,
+        channel: Option<&Channel>,
+        now: Now,
+        mut action: impl FnMut(&mut Subscription, &PlanContext<'_>) -> Result<(), CommandRefusal>,
     ) -> Result<(), CommandRefusal> {
-        let (mut found, mut refused, before) = (false, None, self.effects.len());
-        let installs = self.subscriptions.iter_mut().filter(|s| s.spec.product == *product);
-        for subscription in installs.filter(|subscription| subscription.spec.directory.is_some()) {
-            found = true;
-            let result = action(subscription, format!("{:016x}", self.rng.random::<u64>()));
+        let (mut found, mut is_accepted, mut refused, before) = (false, false, None, self.effects.len());
+        let context = self.config.plan_context(self.catalog.view().map(AsRef::as_ref), &self.windows, now);
+        for subscription in self.subscriptions.iter_mut().filter(|one| one.spec.installs(product, channel)) {
+            let result = action(subscription, &context);
+            (found, is_accepted) = (true, is_accepted || result.is_ok());
             refused = result.err().or(refused);
             self.effects.extend(subscription.take_effects());
         }
         match refused {
             _ if !found => Err(CommandRefusal::from(format!(
-                "this node does not install {product}; subscriptions are listed by `updraft status`"
+                "this node does not install {product}{}; subscriptions are listed by `updraft status`",
+                channel.map(|channel| format!(":{channel}")).unwrap_or_default()
             ))),
-            Some(refusal) if self.effects.len() == before => Err(refusal),
+            Some(refusal) if !is_accepted && self.effects.len() == before => Err(refusal),
             _ => Ok(()),
         }
     }

@@ -9,12 +9,20 @@ use updraft_protocol::meta::MetaFile;
 use updraft_protocol::names::Platform;
 use updraft_protocol::release::Release;
 
-use super::Engine;
-use crate::install::gates::{Facts, Verdict, plan};
-use crate::install::{Builds, Recovered, Subscription, SubscriptionSpec};
+use super::{Engine, EngineConfig};
+use crate::install::maintenance::OwnWindows;
+use crate::install::plan::PlanAction;
+use crate::install::{Builds, PlanContext, Recovered, Subscription, SubscriptionSpec, transaction_id};
 use crate::io::{Effect, InstallResponse, Now};
 use crate::metadata::catalog::{CatalogView, DownloadTarget};
 use crate::transfer::wanted::DownloadAction;
+
+/// Time for which a node that has just started waits for fresh metadata, if no neighbour responds.
+const METADATA_TIMEOUT_MS: u64 = 5_000;
+/// The same if neighbours have nothing newer, but no seed is among them.
+const SEED_HELLO_TIMEOUT_MS: u64 = 3_000;
+/// The same if a neighbour claims to have newer metadata. Bounds the delay that a false claim causes.
+const NEWER_HEAD_TIMEOUT_MS: u64 = 30_000;
 
 impl Engine {
     /// Handles the result of an install step that the installer ran in `directory`.
@@ -25,8 +33,8 @@ impl Engine {
         let is_inspection = matches!(response, InstallResponse::Inspected { .. });
         let found = self.subscriptions.iter_mut().find(|s| s.spec.directory.as_deref() == Some(directory));
         let Some(subscription) = found else { return };
-        subscription.answered(response, now.mono_ms);
-        let is_awaited = subscription.wish.as_ref().is_some_and(|request| request.end.is_none());
+        subscription.on_response(response, now.mono_ms);
+        let is_awaited = subscription.is_awaited();
         self.effects.extend(subscription.take_effects());
         // Inspections are frequent, and a reconciliation plans every subscription. One runs each second anyway.
         if !is_inspection || is_awaited {
@@ -48,10 +56,15 @@ impl Engine {
         for file in self.catalog.needed_files() {
             self.requests.add(file, None);
         }
-        let Some(view) = self.catalog.view().cloned() else { return };
-        self.reconcile_assigned(&view, now);
-        self.subscribe_platforms(&view, now);
-        let prefetch = self.plan_all(&view, now);
+        let view = self.catalog.view().cloned();
+        if let Some(view) = &view {
+            self.reconcile_assigned(view, now);
+            self.subscribe_platforms(view, now);
+        }
+        // A rollback and a restart need no metadata.
+        let prefetch = self.plan_all(view.as_deref(), now);
+        self.remove_unassigned(now);
+        let Some(view) = view else { return };
         let mut wanted: Vec<Arc<Release>> =
             self.subscriptions.iter().filter_map(|subscription| subscription.wanted().cloned()).collect();
         wanted.extend(self.requested.iter().filter_map(|artifact| view.release_of(artifact).cloned()));
@@ -101,66 +114,52 @@ impl Engine {
         }
     }
 
-    /// Decides what each subscription should install. Returns the releases to download ahead of their install.
-    fn plan_all(&mut self, view: &CatalogView, now: Now) -> Vec<Arc<Release>> {
+    /// The monotonic time until which installs wait for fresh metadata, after a start or a suspend. A release may have
+    /// been yanked meanwhile.
+    fn metadata_deadline_ms(&mut self, now: Now) -> Option<u64> {
+        if now.has_slept(self.last_tick) && !self.config.is_seed {
+            // The next tick notices the suspend.
+            return Some(now.mono_ms + METADATA_TIMEOUT_MS);
+        }
+        if self.config.is_seed || self.is_synced {
+            return None;
+        }
+        let (claims, own) = (self.peers.claimed_versions(self.woke_ms), self.versions());
+        let timeout_ms = match () {
+            // A node without metadata cannot act on any that is outdated.
+            () if own.timestamp == 0 => 0,
+            () if claims.values().any(|claim| claim.exceed(own)) => NEWER_HEAD_TIMEOUT_MS,
+            () if claims.keys().any(|peer| self.peers.is_seed(peer)) => 0,
+            () if claims.is_empty() => METADATA_TIMEOUT_MS,
+            () => SEED_HELLO_TIMEOUT_MS,
+        };
+        let deadline_ms = Some(self.woke_ms + timeout_ms).filter(|deadline_ms| now.mono_ms < *deadline_ms);
+        self.is_synced = deadline_ms.is_none();
+        deadline_ms
+    }
+
+    /// Plans every subscription, and has the plans carried out. Returns the releases to download ahead of their install.
+    fn plan_all(&mut self, view: Option<&CatalogView>, now: Now) -> Vec<Arc<Release>> {
         let mut prefetch = Vec::new();
-        let (takes_turns, turn) = (self.update_groups(view), self.own_turn(now));
-        let waiting = self.pending_replacements(view);
+        let takes_turns = view.is_some_and(|view| self.update_groups(view));
+        let (turn_denial, metadata_deadline_ms) = (self.own_turn(now).err(), self.metadata_deadline_ms(now));
+        let context = PlanContext {
+            turn_denial: turn_denial.as_deref(),
+            metadata_deadline_ms,
+            ..self.config.plan_context(view, &self.windows, now)
+        };
         for subscription in &mut self.subscriptions {
-            if let Ok(Some(policy)) = view.policy(&subscription.spec.product, &subscription.spec.channel) {
-                subscription.leave_withdrawn(&policy.yanked);
-            }
             subscription.takes_turns = takes_turns;
-            subscription.replaces = waiting.contains(&subscription.spec.product);
-            let permission = subscription.asked(&turn, now.wall);
-            let at = |at_ms| now.wall.plus_seconds(seconds_until(at_ms, now.mono_ms));
-            let tried_at = subscription.barred_until(now.wall);
-            let facts = Facts {
-                product: &subscription.spec.product,
-                channel: &subscription.spec.channel,
-                platform: subscription.spec.platform(&self.config.platform),
-                installed: subscription.installed.as_ref().map(|installed| &installed.version),
-                node_id: Some(self.config.me.as_bytes()),
-                labels: &self.config.settings.labels,
-                quarantine: tried_at.map(|tried_at| (&subscription.quarantine, tried_at)),
-                skip_rollout: subscription.skip_rollout.as_ref(),
-                holds: Some(&subscription.holds),
-                put_off: subscription.put_off(now.mono_ms).map(|retry| (retry, at(retry.at_ms))).collect(),
-                // Nothing changes on a machine that only holds a release.
-                window: subscription.spec.directory.as_ref().map(|_| &self.windows),
-                asked: permission.as_ref(),
-            };
-            let decision = plan(view, &facts, now.wall);
-            let has_begun = |release: &Arc<Release>| subscription.is_unpacking(&release.artifact);
-            let proceeds = decision.verdict == Verdict::Install
-                || (decision.waits_for_its_moment() && decision.offered.as_ref().is_some_and(has_begun));
-            let damaged = subscription.damaged().and_then(|(installed, damage)| {
-                let has_failed = subscription.quarantine.contains_key(&installed.artifact);
-                let may_change = (damage.is_fatal || self.windows.at(now.wall).open)
-                    && !(has_failed && tried_at.is_some())
-                    && facts.put_off.iter().all(|(retry, _)| retry.artifact != installed.artifact);
-                let is_installed = |release: &&Arc<Release>| {
-                    release.artifact == installed.artifact && release.id.version == installed.version
-                };
-                view.releases.iter().find(is_installed).filter(|_| may_change)
-            });
-            // A repair from a stored artifact is quick, so it comes before an update that may wait for peers.
-            let is_stored = |release: &&Arc<Release>| self.fetch.is_complete(&release.artifact);
-            let update = decision.offered.as_ref().filter(|_| proceeds);
-            match damaged.filter(is_stored).or(update).or(damaged).cloned() {
-                Some(release) => {
-                    let transaction = format!("{:016x}", self.rng.random::<u64>());
-                    let installed = subscription.in_place();
-                    let patch = self.patches.choose(&release, installed, view, &self.fetch, now.mono_ms);
-                    subscription.pursue(&release, transaction, patch);
+            let is_stored = subscription.installed_artifact().is_some_and(|artifact| self.fetch.is_complete(artifact));
+            let plan = subscription.next_plan(&context, is_stored);
+            let patch = match (&plan.action, view) {
+                (Some((_, PlanAction::Install { release, .. })), Some(view)) => {
+                    self.patches.choose(release, subscription.installed_artifact(), view, &self.fetch, now.mono_ms)
                 }
-                None => subscription.abandon(),
-            }
-            if decision.may_fetch_ahead() {
-                prefetch.extend(decision.offered.clone());
-            }
-            subscription.go_on(&decision, now);
-            subscription.planned(decision);
+                _ => None,
+            };
+            prefetch.extend(plan.offered.clone().filter(|_| plan.may_fetch_ahead()));
+            subscription.carry_out(plan, || transaction_id(self.rng.random()), patch, now);
             self.effects.extend(subscription.take_effects());
         }
         prefetch
@@ -181,7 +180,15 @@ impl Engine {
     }
 }
 
-/// Seconds from `now_ms` until the monotonic time `at_ms`, rounded up; 0 if that time has passed.
-pub(super) fn seconds_until(at_ms: u64, now_ms: u64) -> i64 {
-    i64::try_from(at_ms.saturating_sub(now_ms).div_ceil(1_000)).unwrap_or(i64::MAX)
+impl EngineConfig {
+    /// The context for plans of a node that waits neither for a turn nor for metadata.
+    pub(super) fn plan_context<'a>(
+        &'a self,
+        view: Option<&'a CatalogView>,
+        windows: &'a OwnWindows,
+        now: Now,
+    ) -> PlanContext<'a> {
+        let (platform, labels, node_id) = (&self.platform, &self.settings.labels, self.me.as_bytes());
+        PlanContext { view, platform, labels, node_id, windows, turn_denial: None, metadata_deadline_ms: None, now }
+    }
 }

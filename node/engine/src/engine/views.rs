@@ -11,7 +11,7 @@ use updraft_protocol::time::UtcTime;
 
 use super::{Engine, RateLimitCounts};
 use crate::install::Subscription;
-use crate::install::gates::{Facts, Gate, GateName, ROLLOUT_HEAD_AGE_S, Verdict, plan};
+use crate::install::plan::{Gate, GateName, PlanInput, PlanVerdict, ROLLOUT_HEAD_AGE_S, plan};
 use crate::io::{InstallState, LiveSettings, Now};
 use crate::metadata::catalog::CatalogView;
 use crate::peers::PeerSession;
@@ -82,7 +82,8 @@ impl Engine {
         InstallState::ALL
             .into_iter()
             .map(|state| {
-                let count = self.subscriptions.iter().filter(|subscription| subscription.standing() == state).count();
+                let count =
+                    self.subscriptions.iter().filter(|subscription| subscription.displayed_state() == state).count();
                 (state, count as u64)
             })
             .collect()
@@ -198,27 +199,15 @@ impl Engine {
     /// A message if this node cannot tell whether there is an update: its clock is not trusted, or its metadata has
     /// expired or is stale.
     pub fn offer(view: &CatalogView, client: &UpdateClient<'_>, now: UtcTime) -> Result<Option<Arc<Release>>, String> {
-        let facts = Facts {
-            product: client.product,
-            channel: client.channel,
-            platform: client.platform,
-            installed: client.version,
-            node_id: client.id,
-            labels: &Labels::new(),
-            quarantine: None,
-            skip_rollout: None,
-            holds: None,
-            put_off: Vec::new(),
-            window: None,
-            asked: None,
-        };
-        let decision = plan(view, &facts, now);
-        if decision.verdict == Verdict::Install {
-            return Ok(decision.offered);
+        let labels = Labels::new();
+        let unknown = PlanInput::new(client.product, client.channel, client.platform, &labels);
+        let plan = plan(Some(view), &PlanInput { installed: client.version, node_id: client.id, ..unknown }, now);
+        if plan.verdict == PlanVerdict::Install {
+            return Ok(plan.offered);
         }
         let is_closed = |gate: &Gate| !gate.open && matches!(gate.name, GateName::Clock | GateName::Freshness);
-        if let Some(gate) = decision.gates.into_iter().find(is_closed) {
-            return Err(gate.reason);
+        if let Some(gate) = plan.gates.into_iter().find(is_closed) {
+            return Err(gate.reason.to_string());
         }
         let signed_at = view.trusted.timestamp().and_then(|timestamp| timestamp.signed_at);
         match signed_at.filter(|signed_at| now.seconds_since(*signed_at) > ROLLOUT_HEAD_AGE_S) {

@@ -15,7 +15,7 @@ use updraft_protocol::time::UtcTime;
 use super::controller::OfferResults;
 use super::machine_status::{MachinePresence, MachineState, machine_status};
 use super::tally::{ChannelFollower, ChannelRules, OfferShare, OfferTally};
-use crate::install::gates::GateName;
+use crate::install::plan::GateName;
 use crate::io::NodeRecord;
 use crate::metadata::catalog::CatalogView;
 

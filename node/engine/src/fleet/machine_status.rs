@@ -10,7 +10,7 @@ use updraft_protocol::rollout::{ChannelPolicy, Offer, StageTarget};
 use updraft_protocol::time::UtcTime;
 
 use super::tally::result_of;
-use crate::install::gates::{GateName, OpenedBy};
+use crate::install::plan::{GateName, OpenedBy};
 use crate::io::NodeRecord;
 
 /// The value that a node reports in place of a gate name while all gates are open and the release is downloading.

@@ -18,7 +18,7 @@ use updraft_protocol::time::UtcTime;
 
 use super::counters::ChannelKey;
 use super::machine_status::MachinePresence;
-use crate::install::gates::GateName;
+use crate::install::plan::GateName;
 use crate::io::NodeRecord;
 
 /// The progress of one machine with one offer.

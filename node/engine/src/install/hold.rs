@@ -21,12 +21,9 @@ pub struct Holds {
 }
 
 impl Holds {
-    /// Why `version` is not to be installed.
-    pub fn of(&self, version: &Version) -> Option<String> {
-        if let Some(reason) = &self.everything {
-            return Some(format!("every update is held: {reason}"));
-        }
-        self.versions.get(&self.spelled(version)).map(|reason| format!("{version} is held: {reason}"))
+    /// The reason of the hold on this very version.
+    pub fn of_version(&self, version: &Version) -> Option<&String> {
+        self.versions.get(&self.spelled(version))
     }
 
     /// A version as its hold names it: `1.1.0` and `1.1.0+5` are the same release.
@@ -68,7 +65,7 @@ mod tests {
         let version = |text: &str| text.parse::<Version>().expect("a version");
         let mut holds = Holds::default();
         holds.add(Some(&version("1.1.0")), "slow");
-        assert_eq!(holds.of(&version("1.1.0+5")).as_deref(), Some("1.1.0+5 is held: slow"));
-        assert_eq!(holds.of(&version("1.1.0-rc.1")), None);
+        assert_eq!(holds.of_version(&version("1.1.0+5")).map(String::as_str), Some("slow"));
+        assert_eq!(holds.of_version(&version("1.1.0-rc.1")), None);
     }
 }

@@ -1,107 +1,120 @@
-//! Checks installed files against the release, and has damage repaired.
+//! Periodic inspection of the installed release: its files, the link `current`, and its program.
 //!
-//! A repair is an install of the same release: the installer puts back what is missing or damaged, and leaves everything
-//! else as it is. What somebody changed is no damage.
+//! A repair is an install of the same release: the installer restores missing and damaged files, and leaves everything
+//! else as it is. A deliberate change is no damage.
 
-use super::Subscription;
-use crate::io::{EventKind, InstallEffect, InstalledRelease, TreeDamage, TreeInspection};
+use super::{ProgramState, Subscription};
+use crate::io::{EventKind, InstallEffect, ProgramFault, TreeDamage, TreeInspection};
 
-/// Least milliseconds between two checks of an installed tree.
-const LOOK_MS: u64 = 5_000;
-/// After a check, the pause is this many times its duration. So large trees cost no more than small ones.
-const PAUSE_FACTOR: u64 = 500;
+/// Minimum interval between two inspections.
+const INSPECTION_INTERVAL_MS: u64 = 5_000;
+/// The interval after an inspection is this many times its duration. So large trees cost no more than small ones.
+const INTERVAL_FACTOR: u64 = 500;
 
-/// What is known of the installed tree.
+/// The schedule of inspections, and the result of the last one.
 #[derive(Debug, Default)]
-pub(super) struct LastLook {
-    /// When the next one is due.
+pub(super) struct InspectionState {
     due_ms: u64,
-    is_under_way: bool,
-    /// An operator waits for a check that begins after the request.
-    is_asked: bool,
-    /// The one that is under way is that.
-    is_answer: bool,
-    /// The tree that was looked at.
+    is_running: bool,
+    /// The number of inspections that must end before an operator's request is answered. One that was already running
+    /// may have missed a change.
+    awaited: u8,
+    /// The tree that was inspected.
     release_dir: String,
     found: TreeInspection,
 }
 
 impl Subscription {
-    /// Has the installed tree looked at, once in a while.
+    /// Has the installed tree inspected, if that is due.
     pub(crate) fn inspect(&mut self, now_ms: u64) {
-        let is_restoring = self.installed.as_ref().is_some_and(|installed| self.pursued() == Some(installed.artifact));
-        if self.look.is_under_way || now_ms < self.look.due_ms || self.is_busy() || is_restoring {
+        let Some(installed) = self.installed.as_ref().filter(|_| self.spec.directory.is_some()) else { return };
+        let is_repairing = self.target_artifact() == Some(installed.artifact);
+        if self.inspection.is_running || now_ms < self.inspection.due_ms || self.is_busy() || is_repairing {
             return;
         }
-        let Some(installed) = self.installed.as_ref().filter(|_| self.spec.directory.is_some()) else { return };
-        let release_dir = installed.release_dir.clone();
-        self.look.is_under_way = true;
-        self.look.is_answer = self.look.is_asked;
-        self.install(InstallEffect::Inspect { release_dir });
+        let (release_dir, settings) = (installed.release_dir.clone(), Box::new(self.settings.clone()));
+        self.inspection.is_running = true;
+        self.install(InstallEffect::Inspect { release_dir, settings });
     }
 
-    /// The installed tree was looked at.
-    pub(crate) fn inspected(&mut self, release_dir: &str, found: TreeInspection, now_ms: u64) {
-        self.look.is_under_way = false;
-        self.look.is_asked &= !std::mem::take(&mut self.look.is_answer);
-        let pause_ms = found.duration_ms.saturating_mul(PAUSE_FACTOR).max(LOOK_MS);
-        self.look.due_ms = if self.look.is_asked { 0 } else { now_ms.saturating_add(pause_ms) };
+    pub(super) fn inspected(&mut self, release_dir: &str, found: TreeInspection, now_ms: u64) {
+        let state = &mut self.inspection;
+        state.awaited = state.awaited.saturating_sub(u8::from(std::mem::take(&mut state.is_running)));
+        let interval_ms = found.duration_ms.saturating_mul(INTERVAL_FACTOR).max(INSPECTION_INTERVAL_MS);
+        state.due_ms = if state.awaited > 0 { 0 } else { now_ms.saturating_add(interval_ms) };
         let Some(installed) = self.installed.clone().filter(|installed| installed.release_dir == release_dir) else {
             return;
         };
-        let before = std::mem::replace(&mut self.look.found, found);
-        let is_new = std::mem::replace(&mut self.look.release_dir, release_dir.to_owned()) != release_dir;
-        let damage = self.look.found.damage.as_ref().filter(|damage| is_new || before.damage.as_ref() != Some(damage));
-        if let Some(damage) = damage {
-            let text = format!("{} {} is damaged on disk: {}", self.spec.product, installed.version, damage.text);
-            self.reason.clone_from(&text);
-            self.tell(EventKind::InstallDamaged, installed.version.clone(), text);
+        if let Some(disk) = found.disk.as_ref().filter(|_| !self.is_busy()) {
+            // While the node runs it only reports an ended program: one that must be kept up belongs in a unit.
+            if self.program == ProgramState::Unchecked && disk.is_at(&installed) {
+                let has_ended = disk.program == Some(ProgramFault::Ended);
+                self.program = if has_ended { ProgramState::Ended } else { ProgramState::Running };
+            }
+            self.follow_disk(None, disk, now_ms);
+            if self.is_busy() || self.installed.as_ref() != Some(&installed) {
+                return;
+            }
         }
-        let found = &self.look.found;
+        let before = std::mem::replace(&mut self.inspection.found, found);
+        let is_new = std::mem::replace(&mut self.inspection.release_dir, release_dir.to_owned()) != release_dir;
+        if let Some(damage) = self.damage().filter(|damage| is_new || before.damage.as_ref() != Some(damage)) {
+            self.reason = format!("{} {} is damaged on disk: {}", self.spec.product, installed.version, damage.text);
+            self.emit(EventKind::InstallDamaged, installed.version.clone(), self.reason.clone());
+        }
+        let found = &self.inspection.found;
         let has_more =
             found.changed.is_some() && before.changed.is_none() || found.foreign.is_some() && before.foreign.is_none();
         if let Some(text) = self.left_behind().filter(|_| is_new || has_more) {
-            self.tell(EventKind::FilesLeftBehind, installed.version, text);
+            self.emit(EventKind::FilesLeftBehind, installed.version, text);
         }
     }
 
-    /// The installed release, if its tree has to be restored.
-    pub(crate) fn damaged(&self) -> Option<(&InstalledRelease, &TreeDamage)> {
-        let installed = self.installed.as_ref().filter(|installed| installed.release_dir == self.look.release_dir)?;
-        Some((installed, self.look.found.damage.as_ref()?))
+    /// The result of the last inspection, if it is about the installed release.
+    fn findings(&self) -> Option<&TreeInspection> {
+        let is_current = self.installed.as_ref()?.release_dir == self.inspection.release_dir;
+        is_current.then_some(&self.inspection.found)
     }
 
-    /// The damage was repaired. The next look at the tree may be far off.
-    pub(super) fn repaired(&mut self) {
-        self.look.found.damage = None;
+    pub(super) fn damage(&self) -> Option<&TreeDamage> {
+        self.findings()?.damage.as_ref()
     }
 
-    /// What the next update leaves behind, in a sentence.
+    /// The problem that the last inspection has found with the program of the installed release.
+    pub fn program_fault(&self) -> Option<&ProgramFault> {
+        self.findings().filter(|_| !self.is_busy())?.disk.as_ref()?.program.as_ref()
+    }
+
+    /// Forgets the findings that a start makes obsolete. The next inspection may be far off.
+    pub(super) fn clear_findings(&mut self, is_repaired: bool) {
+        self.inspection.found.disk = None;
+        self.inspection.found.damage.take_if(|_| is_repaired);
+    }
+
+    /// Describes the changed and added files that the next update leaves behind.
     pub fn left_behind(&self) -> Option<String> {
-        let installed = self.installed.as_ref().filter(|installed| installed.release_dir == self.look.release_dir)?;
-        let TreeInspection { changed, foreign, .. } = &self.look.found;
+        let TreeInspection { changed, foreign, .. } = self.findings()?;
         let what = match (changed, foreign) {
             (Some(changed), Some(foreign)) => format!("changed {changed} and added {foreign}"),
             (Some(changed), None) => format!("changed {changed}"),
             (None, Some(foreign)) => format!("added {foreign}"),
             (None, None) => return None,
         };
-        let product = &self.spec.product;
+        let (product, version) = (&self.spec.product, &self.installed.as_ref()?.version);
         Some(format!(
-            "{product} {}: since the install, a program or a person {what}. The next update leaves that behind; name in \
-             `shared` of the subscription what {product} still needs",
-            installed.version
+            "{product} {version}: since the install, a program or a person {what}. The next update leaves that behind; name in \
+             `shared` of the subscription what {product} still needs"
         ))
     }
 
-    /// An operator wants what is installed looked at now.
+    /// Makes an inspection due for an operator's request.
     pub(super) fn inspect_soon(&mut self) {
-        self.look.due_ms = 0;
-        self.look.is_asked = self.installed.is_some() && self.spec.directory.is_some();
+        self.inspection.due_ms = 0;
+        self.inspection.awaited = 1 + u8::from(self.inspection.is_running);
     }
 
-    /// Whether an operator waits for the next look.
+    /// Whether an operator waits for an inspection.
     pub fn is_to_be_inspected(&self) -> bool {
-        self.look.is_asked && !self.is_busy()
+        self.inspection.awaited > 0 && self.installed_artifact().is_some() && !self.is_busy()
     }
 }

@@ -1,6 +1,6 @@
 //! The probation of a new release: for some time its health is checked again and again.
 //!
-//! It passes if the last checks after that time succeed. It fails if the release was never healthy in that time, or
+//! The release passes if the last checks after that time succeed. It fails if the release was never healthy in that time, or
 //! became unhealthy. After a restart of the node, the release has the full time again to become healthy, because
 //! the machine may have restarted too. Only time in which the node was watching counts: not sleep, not a stopped
 //! node, not a changed clock.
@@ -14,12 +14,12 @@ pub(super) const WATCHDOG_MS: u64 = 15_000;
 /// Milliseconds of probation between two journal lines. After a crash, at most this much is repeated.
 const JOURNAL_MS: u64 = 5_000;
 
-/// What is to be done next in a probation.
+/// The next action in a probation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum ProbationStatus {
     /// Nothing to do now.
     Wait,
-    /// Ask the check of this number.
+    /// Run the check with this number.
     Check(u32),
     /// The release proved itself.
     Passed,
@@ -27,7 +27,7 @@ pub(super) enum ProbationStatus {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Asked {
+struct PendingCheck {
     at_ms: u64,
     after_the_end: bool,
 }
@@ -38,12 +38,12 @@ pub(super) struct Probation {
     health: HealthPolicy,
     remaining_ms: u64,
     /// Time that is left to become healthy in.
-    patience_ms: u64,
+    startup_ms: u64,
     overtime_ms: u64,
     seen_ms: u64,
     journalled_ms: u64,
     number: u32,
-    asked: Option<Asked>,
+    pending: Option<PendingCheck>,
     next_ms: u64,
     successes: u32,
     failures: u32,
@@ -59,14 +59,14 @@ impl Probation {
         let row_ms = health.interval_ms.saturating_mul(u64::from(health.successes)).saturating_add(health.timeout_ms);
         let remaining_ms = left_ms.map_or(health.probation_ms, |left| left.max(row_ms).min(health.probation_ms));
         Self {
-            patience_ms: health.probation_ms,
+            startup_ms: health.probation_ms,
             health,
             remaining_ms,
             overtime_ms: 0,
             seen_ms: now_ms,
             journalled_ms: remaining_ms,
             number: 0,
-            asked: None,
+            pending: None,
             next_ms: now_ms,
             successes: 0,
             failures: 0,
@@ -84,7 +84,7 @@ impl Probation {
         &self.health
     }
 
-    /// Whether what is left should be journalled again; then it is taken as journalled.
+    /// Whether the remaining time is due for the journal. If so, it counts as written.
     pub(super) fn is_journal_due(&mut self) -> bool {
         let due = self.journalled_ms.saturating_sub(self.remaining_ms) >= JOURNAL_MS;
         if due {
@@ -93,15 +93,15 @@ impl Probation {
         due
     }
 
-    /// The check of this number was answered.
-    pub(super) fn answered(&mut self, number: u32, result: Result<(), String>) {
-        let Some(asked) = self.asked.filter(|_| number == self.number) else { return };
-        self.asked = None;
+    /// Records the result of the check with this number.
+    pub(super) fn record(&mut self, number: u32, result: Result<(), String>) {
+        let Some(pending) = self.pending.filter(|_| number == self.number) else { return };
+        self.pending = None;
         match result {
             Ok(()) => {
                 self.successes += 1;
                 self.failures = 0;
-                self.confirmed |= asked.after_the_end;
+                self.confirmed |= pending.after_the_end;
                 self.was_healthy |= self.successes >= self.health.successes;
             }
             Err(reason) => {
@@ -113,33 +113,33 @@ impl Probation {
         }
     }
 
-    /// Lets time pass and says what follows.
+    /// Advances the time, and returns the next action.
     pub(super) fn poll(&mut self, now_ms: u64) -> ProbationStatus {
         let step_ms = now_ms.saturating_sub(self.seen_ms).min(MAX_STEP_MS);
         self.seen_ms = self.seen_ms.max(now_ms);
         if self.was_healthy {
             self.overtime_ms = self.overtime_ms.saturating_add(step_ms.saturating_sub(self.remaining_ms));
         }
-        self.patience_ms = self.patience_ms.saturating_sub(step_ms);
+        self.startup_ms = self.startup_ms.saturating_sub(step_ms);
         self.remaining_ms = self.remaining_ms.saturating_sub(step_ms);
-        if let Some(asked) = self.asked {
-            let patience_ms = self.health.timeout_ms.saturating_add(WATCHDOG_MS);
-            if now_ms.saturating_sub(asked.at_ms) < patience_ms {
+        if let Some(pending) = self.pending {
+            let timeout_ms = self.health.timeout_ms.saturating_add(WATCHDOG_MS);
+            if now_ms.saturating_sub(pending.at_ms) < timeout_ms {
                 return ProbationStatus::Wait;
             }
-            self.answered(self.number, Err("the health check did not end".to_owned()));
+            self.record(self.number, Err("the health check did not end".to_owned()));
         }
         if let Some(verdict) = self.verdict() {
             return verdict;
         }
         let after_the_end = self.remaining_ms == 0;
-        // The last word is asked for at once.
+        // The final check runs at once.
         let at_once = after_the_end && self.failures == 0 && !self.confirmed;
         if now_ms < self.next_ms && !at_once {
             return ProbationStatus::Wait;
         }
         self.number = self.number.wrapping_add(1);
-        self.asked = Some(Asked { at_ms: now_ms, after_the_end });
+        self.pending = Some(PendingCheck { at_ms: now_ms, after_the_end });
         self.next_ms = now_ms.saturating_add(self.health.interval_ms);
         ProbationStatus::Check(self.number)
     }
@@ -152,7 +152,7 @@ impl Probation {
         if self.remaining_ms > 0 {
             return None;
         }
-        if !self.was_healthy && self.patience_ms > 0 {
+        if !self.was_healthy && self.startup_ms > 0 {
             return None;
         }
         if !self.was_healthy {
@@ -195,7 +195,7 @@ mod tests {
         loop {
             match probation.poll(now_ms) {
                 ProbationStatus::Wait => {}
-                ProbationStatus::Check(number) => probation.answered(number, check(now_ms)),
+                ProbationStatus::Check(number) => probation.record(number, check(now_ms)),
                 end => return (now_ms - from_ms, end),
             }
             now_ms += 100;
@@ -248,9 +248,9 @@ mod tests {
     fn a_jump_of_the_clock_is_no_time_that_anybody_watched() {
         let mut probation = Probation::new(health(), None, 0);
         assert_eq!(probation.poll(0), ProbationStatus::Check(1));
-        probation.answered(1, Ok(()));
+        probation.record(1, Ok(()));
         assert_eq!(probation.poll(1_000_000_000), ProbationStatus::Check(2));
-        probation.answered(2, Ok(()));
+        probation.record(2, Ok(()));
         assert_eq!(probation.poll(1_000_000_000), ProbationStatus::Wait);
         assert_eq!(probation.remaining_ms(), 5_000);
         // Backwards it waits no longer than it would have.

@@ -1,174 +1,212 @@
-//! Continues an install after a restart: the journal says what had begun, and the link says how far it came.
+//! Recovery: a pure function of the database rows and the disk.
 //!
-//! Every start of the node during a trial counts as an attempt, and is written down first. So a release that
-//! crashes the node or the machine is given up, too.
+//! The disk says what is installed. The database adds which releases have passed a probation, and which step had begun.
+//! Every start of a release counts and is written down first, so a release that crashes the node or the machine is
+//! given up too. An orderly stop of the node during a probation does not count.
 
 use std::collections::BTreeMap;
 
 use updraft_protocol::digest::Digest;
+use updraft_protocol::names::Platform;
 
-use super::inspection::LastLook;
-use super::{FAILURES_BEFORE, Goal, Holds, Subscription, SubscriptionSpec};
-use crate::io::{ActivationSettings, InstallDirection, InstallState, InstalledRelease, JournalEntry, StartMethod};
+use super::attempt::{AttemptState, InstallAttempt};
+use super::backoff::{QuarantineEntry, RESTORED_FAILURES};
+use super::inspection::InspectionState;
+use super::plan::{Assignment, InstallCause};
+use super::{Holds, ProgramState, Subscription, SubscriptionSpec, release_dir};
+use crate::io::{
+    ActivationSettings, DiskState, InstallDirection, InstallState, InstalledRelease, JournalEntry, ProgramFault,
+    StartMethod,
+};
+use crate::metadata::catalog::CatalogView;
+
+/// The inputs of recovery for one install directory.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Recovered {
+    /// The last journal entry.
+    pub journal: Option<JournalEntry>,
+    /// The release that was committed last.
+    pub installed: Option<InstalledRelease>,
+    /// The release that was committed before that.
+    pub previous: Option<InstalledRelease>,
+    /// All releases that have passed a probation here, whether or not they are still on the disk.
+    pub proven: Vec<InstalledRelease>,
+    /// Artifacts that failed here, each with the reason.
+    pub quarantine: BTreeMap<Digest, String>,
+    pub holds: Holds,
+    pub disk: DiskState,
+    /// The activation and the health check, by the current configuration.
+    pub settings: ActivationSettings,
+    /// Whether the seed assigned the product to this machine.
+    pub is_assigned: bool,
+}
 
 impl Subscription {
-    /// A subscription as a node finds it at start.
-    pub(crate) fn restore(spec: SubscriptionSpec, mut found: Recovered, now_ms: u64) -> Self {
+    /// Recovers a subscription when the node starts.
+    pub(crate) fn restore(mut spec: SubscriptionSpec, found: Recovered, now_ms: u64) -> Self {
+        let Recovered { journal, installed, previous, proven, quarantine, holds, disk, settings, is_assigned } = found;
+        let source_channel = journal.as_ref().and_then(|entry| entry.channel.clone()).filter(|_| is_assigned);
+        // The next reconciliation sets the assigned channel, unless the product is no longer assigned.
+        spec.channel = source_channel.clone().unwrap_or(spec.channel);
+        let is_suspended = journal.as_ref().is_some_and(|entry| entry.is_suspended);
+        let restored = |reason| QuarantineEntry { reason, failures: RESTORED_FAILURES, timer: None };
         let mut subscription = Self {
             spec,
-            is_assigned: found.is_assigned,
-            state: InstallState::Idle,
-            installed: found.installed.clone(),
-            previous: found.previous.take(),
+            is_assigned,
+            proven: installed.iter().chain(&previous).cloned().chain(proven).collect(),
+            installed,
+            previous,
+            unproven: None,
             reason: String::new(),
-            decision: None,
-            quarantine: std::mem::take(&mut found.quarantine),
-            failures: FAILURES_BEFORE,
-            barred: None,
-            holds: std::mem::take(&mut found.holds),
-            trial: std::mem::take(&mut found.trial),
-            wish: None,
-            last: found.journal.as_ref().and_then(|line| line.last.clone()),
-            results: found.journal.as_ref().map(|line| line.results.clone()).unwrap_or_default(),
-            skip_rollout: None,
+            plan: None,
+            holds,
+            settings,
+            request: None,
+            last: journal.as_ref().and_then(|entry| entry.last.clone()),
+            results: journal.as_ref().map(|entry| entry.results.clone()).unwrap_or_default(),
             takes_turns: false,
-            replaces: false,
-            goal: None,
-            retries: Vec::new(),
-            look: LastLook::default(),
+            assignment: Assignment::Followed,
+            predecessor: None,
+            source_channel,
+            program: if is_suspended { ProgramState::Ended } else { ProgramState::Unchecked },
+            attempt: None,
+            journal: journal.clone(),
+            quarantine: quarantine.into_iter().map(|(artifact, reason)| (artifact, restored(reason))).collect(),
+            backoffs: Vec::new(),
+            inspection: InspectionState::default(),
             effects: Vec::new(),
         };
-        subscription.state = subscription.rest();
-        match found.journal.take() {
-            Some(JournalEntry {
-                to: Some(to),
-                from,
-                state,
-                transaction,
-                attempts,
-                direction,
-                remaining_ms,
-                reason,
-                ..
-            }) if state.is_uninterruptible() => {
-                let why = reason;
-                let goal = Goal { attempts, direction, left_ms: remaining_ms, why, ..Goal::new(transaction, from, to) };
-                subscription.resume(goal, state, &found, now_ms);
-            }
-            journal => match (found.installed.clone(), found.stands.clone(), journal) {
-                // What ran here did not stay up, whatever it had proved before.
-                (Some(installed), Some(stands), Some(journal)) if !found.is_at(&installed) => {
-                    subscription.put_back(journal.transaction, installed, stands, &found);
-                }
-                // The node may have been killed while it unpacked, or before it removed what a commit left.
-                _ => subscription.collect(),
-            },
+        match journal.filter(|entry| entry.state.is_uninterruptible()) {
+            Some(entry) => subscription.resume(&entry, &disk, now_ms),
+            None => subscription.follow_disk(None, &disk, now_ms),
+        }
+        if !subscription.is_busy() {
+            // The node may have been killed while it unpacked, or before it removed what a commit left.
+            subscription.collect();
         }
         subscription
     }
 
-    /// While the node was down, a launcher that counted failed starts put `current` back to `stands`, or a
-    /// person had enough of what ran.
-    fn put_back(&mut self, transaction: String, left: InstalledRelease, stands: InstalledRelease, found: &Recovered) {
-        let reason = format!("`current` was rolled back while the node did not run{}", found.why_failed(&left));
-        self.go_back(transaction, left, stands, InstallDirection::Back, &reason, found.runs);
-    }
-
-    /// Goes on with an attempt that stood at `was`.
-    fn resume(&mut self, mut goal: Goal, was: InstallState, found: &Recovered, now_ms: u64) {
-        let is_switched = found.is_at(&goal.to);
-        let runs = found.runs && is_switched;
-        if was == InstallState::RollingBack {
-            goal.runs = runs;
-            // A start of the node that is a start of the release is the one that the line counts.
-            goal.attempts = goal.attempts.saturating_sub(u32::from(runs));
-            self.goal = Some(goal);
-            // Swapping the link once more does no harm.
-            return self.arm();
+    /// Continues the attempt that a restart has interrupted.
+    fn resume(&mut self, entry: &JournalEntry, disk: &DiskState, now_ms: u64) {
+        let Some(to) = entry.to.clone() else { return self.follow_disk(None, disk, now_ms) };
+        let cause = match entry.direction {
+            InstallDirection::Forward if entry.attempts == 0 => InstallCause::Adoption,
+            InstallDirection::Forward if entry.from.is_none() => InstallCause::FirstInstall,
+            InstallDirection::Forward => InstallCause::Update,
+            InstallDirection::Back => InstallCause::FailureRollback,
+            InstallDirection::BackByOperator => InstallCause::OperatorRollback,
+            InstallDirection::BackUntried => InstallCause::UntriedRollback,
+        };
+        let (is_switched, failure) = (disk.is_at(&to), disk.launch_failure_of(&to));
+        let is_expected = is_switched || entry.from.as_ref().is_some_and(|from| disk.is_at(from));
+        let has_switched = matches!(entry.state, InstallState::Switched | InstallState::Probation);
+        if disk.current_tree().is_some() && !is_switched && (has_switched || !is_expected && entry.from.is_some()) {
+            return self.follow_disk(Some(to).filter(|_| has_switched), disk, now_ms);
         }
-        if was != InstallState::Armed
-            && !is_switched
-            && let Some(stands) = found.stands.clone()
-        {
-            return self.put_back(goal.transaction, goal.to, stands, found);
-        }
-        let why = found.why_failed(&goal.to);
-        if was != InstallState::Armed && found.current.is_none() && !why.is_empty() {
+        // If starting the release means starting this node, the journal has counted the first start already.
+        let is_running = disk.started_this_node && is_switched;
+        let is_counted = entry.is_clean_stop || is_running && entry.state != InstallState::Probation;
+        let starts = entry.attempts.saturating_add(u32::from(!is_counted && cause != InstallCause::Adoption));
+        let attempt = InstallAttempt::new(entry.transaction.clone(), cause, entry.from.clone(), to.clone());
+        let is_repeated = cause.is_rollback() || !is_switched;
+        // A repeated switch counts the start itself.
+        let counted = starts.saturating_sub(u32::from(is_repeated));
+        self.attempt = Some(InstallAttempt { starts: counted, reason: entry.reason.clone(), ..attempt });
+        self.unproven = Some(to).filter(|_| cause == InstallCause::Adoption);
+        let is_unit = matches!(self.start_method(), Some(StartMethod::Unit(_)));
+        // systemd keeps a unit running by itself.
+        let has_survived = entry.state == InstallState::Probation
+            && disk.program != Some(ProgramFault::Ended)
+            && (is_unit || entry.is_clean_stop || cause == InstallCause::Adoption);
+        if cause.is_rollback() {
+            self.switch(is_running);
+        } else if has_switched && disk.current.is_none() && !failure.is_empty() {
             // Before the first release there was only the program that installed it.
-            self.goal = Some(goal);
-            return self.roll_back(
-                InstallDirection::Back,
-                &format!("`current` was taken away while the node did not run{why}"),
-            );
-        }
-        self.state = was;
-        // If starting the release means starting this node, the first start after the switch was counted already.
-        let is_counted = runs && was != InstallState::Probation;
-        let started = goal.attempts;
-        goal.attempts = started.saturating_add(u32::from(!is_counted));
-        if self.trial.is_exhausted(goal.attempts) {
-            let why = found.why_failed(&goal.to);
-            self.goal = Some(goal);
-            let reason = format!("it was started {started} times and did not prove itself{why}");
-            return self.roll_back(InstallDirection::Back, &reason);
-        }
-        if !is_switched {
-            goal.attempts = started;
-            self.goal = Some(goal);
-            return self.arm();
-        }
-        if runs {
-            goal.left_ms = None;
-        }
-        self.goal = Some(goal);
-        if is_counted {
-            // The next line is another state's, so that the next start counts.
-            self.state = InstallState::Switched;
+            let reason = format!("`current` was taken away while the node did not run{failure}");
+            self.fail(InstallCause::FailureRollback, reason);
+        } else if self.settings.is_exhausted(starts) {
+            let reason = format!("it was started {} times and did not prove itself{failure}", entry.attempts);
+            self.fail(InstallCause::FailureRollback, reason);
+        } else if is_repeated {
+            self.switch(false);
+        } else if is_running || has_survived {
+            self.started(entry.remaining_ms.filter(|_| has_survived), self.is_started_by_command(), now_ms);
         } else {
-            self.enter(InstallState::Switched);
+            self.start(now_ms);
         }
-        let is_unit = matches!(self.trial.activation.as_ref().map(|a| &a.starter), Some(StartMethod::Unit(_)));
-        // systemd keeps a unit up by itself.
-        if runs || (is_unit && was == InstallState::Probation) { self.started(now_ms) } else { self.start(now_ms) }
-    }
-}
-
-/// What a node finds about a directory when it starts.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Recovered {
-    /// The last journal line.
-    pub journal: Option<JournalEntry>,
-    /// What was committed last.
-    pub installed: Option<InstalledRelease>,
-    /// What was committed before that.
-    pub previous: Option<InstalledRelease>,
-    /// What `current` points at, below `releases/`.
-    pub current: Option<String>,
-    /// The same release, if it is there and was installed in this directory before.
-    pub stands: Option<InstalledRelease>,
-    /// Artifacts that failed here, and what went wrong.
-    pub quarantine: BTreeMap<Digest, String>,
-    /// What an operator keeps from being installed.
-    pub holds: Holds,
-    /// How a release is started and checked, by the current configuration.
-    pub trial: ActivationSettings,
-    /// This process is what the subscription starts, and it was started after the last switch. So the release has
-    /// started.
-    pub runs: bool,
-    /// The last failure that the launcher of this node saw: the tree below `releases/`, and how it failed.
-    pub launch_failure: Option<(String, String)>,
-    /// The seed assigned the product to this machine.
-    pub is_assigned: bool,
-}
-
-impl Recovered {
-    /// How the launcher saw this release fail, as the end of a sentence.
-    fn why_failed(&self, release: &InstalledRelease) -> String {
-        let failure = self.launch_failure.as_ref().filter(|(failed, _)| *failed == release.release_dir);
-        failure.map(|(_, reason)| format!(": {reason}")).unwrap_or_default()
     }
 
-    fn is_at(&self, release: &InstalledRelease) -> bool {
-        self.current.as_deref() == Some(&release.release_dir)
+    /// Makes the state agree with the tree that `current` points at. `on_probation` is the release that the journal
+    /// expects there in place of the installed one. Runs at a start, and when an inspection finds the link moved.
+    pub(super) fn follow_disk(&mut self, on_probation: Option<InstalledRelease>, disk: &DiskState, now_ms: u64) {
+        // A link that leads nowhere is damage, which the next inspection finds.
+        let Some(found) = disk.current_tree().and_then(InstalledRelease::of_tree) else { return };
+        let expected = on_probation.or_else(|| self.installed.clone());
+        if expected.as_ref().is_some_and(|expected| disk.is_at(expected)) {
+            return;
+        }
+        self.abandon();
+        // The disk may be older than the database.
+        self.installed.take_if(|installed| !disk.trees.contains(&installed.release_dir));
+        let left = expected.filter(|left| disk.trees.contains(&left.release_dir));
+        let proven = self.proven.iter().find(|release| disk.is_at(release)).cloned();
+        let transaction =
+            super::transaction_id(Digest::of(format!("{found:?} {:?}", self.last).as_bytes()).prefix_u64());
+        if let Some((left, to)) = left.zip(proven.clone()) {
+            let failure = disk.launch_failure_of(&left);
+            // A launcher or a person has rejected the release that ran.
+            if to.version < left.version || self.installed.as_ref() == Some(&to) || !failure.is_empty() {
+                let rollback = InstallAttempt::new(transaction, InstallCause::FailureRollback, Some(left), to);
+                let reason = format!("`current` was rolled back from outside the node{failure}");
+                return self.roll_back(rollback, &reason, disk.started_this_node);
+            }
+        }
+        let tried = self.journal.as_ref().filter(|entry| !entry.state.is_uninterruptible());
+        let tried = tried.filter(|entry| entry.to.as_ref().is_some_and(|to| disk.is_at(to)));
+        let has_failed = self.quarantine.keys().any(|artifact| found.release_dir.ends_with(&artifact.short()));
+        if self.installed.is_none() && proven.is_none() && (tried.is_some() || has_failed) {
+            // A first release stays in place although it has failed, or was yanked.
+            let yanked = tried.filter(|entry| entry.direction == InstallDirection::BackByOperator);
+            self.unproven = yanked.and_then(|entry| entry.to.clone());
+            return;
+        }
+        let to = proven.clone().unwrap_or(found);
+        self.unproven = Some(to.clone());
+        self.attempt = Some(InstallAttempt::new(transaction, InstallCause::Adoption, self.installed.clone(), to));
+        if proven.is_some() { self.commit() } else { self.started(None, self.is_started_by_command(), now_ms) }
+    }
+
+    /// Completes the digest of an adopted release from the catalog. A tree with the version of another build is not
+    /// from this repository, and does not count as installed.
+    pub(super) fn identify_adopted(&mut self, view: &CatalogView, platform: &Platform) {
+        let (product, attempt) = (&self.spec.product, self.attempt.as_mut().map(|attempt| &mut attempt.to));
+        let trees = attempt.into_iter().chain(&mut self.installed).chain(&mut self.previous).chain(&mut self.unproven);
+        for tree in trees.filter(|tree| tree.artifact == Digest::ZERO) {
+            let listed = view.releases_of(product).iter().find(|release| release_dir(release) == tree.release_dir);
+            tree.artifact = listed.map_or(Digest::ZERO, |release| release.artifact);
+        }
+        let is_foreign = |tree: &mut InstalledRelease| {
+            tree.artifact == Digest::ZERO && view.release(product, &tree.version, platform).is_some()
+        };
+        if let Some(foreign) = self.installed.take_if(is_foreign) {
+            self.unproven = Some(foreign);
+        }
+    }
+
+    /// Records an orderly stop of the node, so that a probation continues at the next start.
+    pub(crate) fn node_stopping(&mut self) {
+        if let Some(InstallAttempt { state: AttemptState::Probation { probation, .. }, .. }) = &self.attempt {
+            let remaining_ms = Some(probation.remaining_ms());
+            self.amend_journal(|entry| (entry.is_clean_stop, entry.remaining_ms) = (true, remaining_ms));
+        }
+    }
+
+    fn start_method(&self) -> Option<&StartMethod> {
+        self.settings.activation.as_ref().map(|activation| &activation.starter)
+    }
+
+    fn is_started_by_command(&self) -> bool {
+        matches!(self.start_method(), Some(StartMethod::Command(_)))
     }
 }

@@ -1,4 +1,4 @@
-//! Which artifacts a node needs by the signed set in force, and why.
+//! The artifacts that a node needs according to the current metadata, each with the reason.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,29 +11,27 @@ use updraft_protocol::rollout::ChannelPolicy;
 use super::Subscription;
 use crate::metadata::catalog::CatalogView;
 
-/// Why an artifact stays.
+/// The reason why an artifact stays.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Need {
-    /// It is listed, and this is a seed.
+    /// The release is listed, and this is a seed.
     Listed,
     Installed,
-    /// It was installed before, and is gone back to.
+    /// The release was installed before, and is the rollback target.
     Previous,
-    /// It is being installed, held or gone back to.
-    Pursued,
+    /// The release is being installed, mirrored or rolled back to.
+    Installing,
     /// A channel that is followed here is at it.
     Current,
-    /// It is a patch to a release that stays.
+    /// The file is a patch to a release that stays.
     Patch,
     /// A mirror falls back on it.
     Spare,
-    /// It is being fetched.
     Fetched,
     /// An operator asked for it a while ago.
     Pinned,
-    /// It was packed here a while ago.
+    /// The artifact was packed here a while ago.
     Fresh,
-    /// It is being pushed.
     Pushed,
     /// The signed metadata is incomplete, contradicts itself, or needs a later version, so nothing is removed.
     Doubt,
@@ -46,7 +44,7 @@ impl Need {
             Self::Listed => "is listed, and a seed keeps what is",
             Self::Installed => "is installed",
             Self::Previous => "is the rollback target",
-            Self::Pursued => "is being installed or held",
+            Self::Installing => "is being installed or held",
             Self::Current => "is what a channel is at",
             Self::Patch => "is a patch to a release that stays",
             Self::Spare => "is one of the newest that a mirror keeps",
@@ -59,8 +57,8 @@ impl Need {
     }
 }
 
-/// Whose needs are asked for.
-pub(crate) struct Keeper<'a> {
+/// The node whose needs are computed.
+pub(crate) struct RetentionScope<'a> {
     pub(crate) is_seed: bool,
     pub(crate) platform: &'a Platform,
     pub(crate) subscriptions: &'a [Subscription],
@@ -71,8 +69,8 @@ pub(crate) struct Keeper<'a> {
     pub(crate) is_whole: &'a dyn Fn(&Digest) -> bool,
 }
 
-/// Artifacts that `keeper` needs by the metadata in force, in the store or not, each with the best reason.
-pub(crate) fn needed(view: &CatalogView, keeper: &Keeper<'_>) -> BTreeMap<Digest, Need> {
+/// Artifacts that `scope` needs by the metadata in force, in the store or not, each with the best reason.
+pub(crate) fn needed(view: &CatalogView, scope: &RetentionScope<'_>) -> BTreeMap<Digest, Need> {
     let mut needed = BTreeMap::new();
     let mut need = |artifact: Digest, why: Need| {
         needed.entry(artifact).or_insert(why);
@@ -82,29 +80,31 @@ pub(crate) fn needed(view: &CatalogView, keeper: &Keeper<'_>) -> BTreeMap<Digest
         let policy = view.channels.get(&(spec.product.clone(), spec.channel.clone()))?;
         let current = policy
             .newest_version()
-            .and_then(|version| view.release(&spec.product, version, spec.platform(keeper.platform)));
+            .and_then(|version| view.release(&spec.product, version, spec.platform(scope.platform)));
         Some((policy, current.map(|release| release.artifact)))
     };
-    for subscription in keeper.subscriptions {
+    for subscription in scope.subscriptions {
         subscription.installed.iter().for_each(|installed| need(installed.artifact, Need::Installed));
         subscription.previous.iter().for_each(|previous| need(previous.artifact, Need::Previous));
-        subscription.pursued().into_iter().for_each(|artifact| need(artifact, Need::Pursued));
+        subscription.target_artifact().into_iter().for_each(|artifact| need(artifact, Need::Installing));
+        let offered = subscription.plan.iter().flat_map(|plan| &plan.offered);
+        offered.for_each(|release| need(release.artifact, Need::Current));
         at(subscription)
             .and_then(|(_, current)| current)
             .into_iter()
             .for_each(|artifact| need(artifact, Need::Current));
     }
-    if keeper.is_seed {
+    if scope.is_seed {
         view.releases.iter().for_each(|release| need(release.artifact, Need::Listed));
     }
     // Last, for what else must stay counts against the limit before they do.
     let counted = view.releases.iter().filter(|release| needed.contains_key(&release.artifact));
     let mut bytes: u64 = counted.map(|release| release.length).fold(0, u64::saturating_add);
-    for subscription in keeper.subscriptions.iter().filter(|subscription| subscription.spec.directory.is_none()) {
+    for subscription in scope.subscriptions.iter().filter(|subscription| subscription.spec.directory.is_none()) {
         let Some((policy, current)) = at(subscription) else { continue };
         // What was current before is not saved anywhere: it is the newest of the others.
-        let others = usize::try_from(keeper.depth).unwrap_or(usize::MAX).saturating_sub(1);
-        let may = |release: &&Arc<Release>| is_spare(release, subscription, policy, keeper);
+        let others = usize::try_from(scope.depth).unwrap_or(usize::MAX).saturating_sub(1);
+        let may = |release: &&Arc<Release>| is_spare(release, subscription, policy, scope);
         let of_product = view.releases_of(&subscription.spec.product).iter();
         let newest = of_product.rev().filter(may).filter(|release| current != Some(release.artifact));
         for (number, release) in newest.take(others).enumerate() {
@@ -113,7 +113,7 @@ pub(crate) fn needed(view: &CatalogView, keeper: &Keeper<'_>) -> BTreeMap<Digest
             }
             let with = bytes.saturating_add(release.length);
             // The release before the current one always stays, for a rollback.
-            if number > 0 && keeper.cache_limit_bytes.is_some_and(|limit| with > limit) {
+            if number > 0 && scope.cache_limit_bytes.is_some_and(|limit| with > limit) {
                 break;
             }
             bytes = with;
@@ -123,16 +123,21 @@ pub(crate) fn needed(view: &CatalogView, keeper: &Keeper<'_>) -> BTreeMap<Digest
     // A node that serves a release also serves the patches that lead to it.
     for patch in &view.patches {
         if needed.contains_key(&patch.to) {
-            needed.insert(patch.sha256, if keeper.is_seed { Need::Listed } else { Need::Patch });
+            needed.insert(patch.sha256, if scope.is_seed { Need::Listed } else { Need::Patch });
         }
     }
     needed
 }
 
 /// Whether a mirror may fall back on a release: it is whole here, and belongs to the channel.
-fn is_spare(release: &Release, subscription: &Subscription, policy: &ChannelPolicy, keeper: &Keeper<'_>) -> bool {
-    release.id.platform.runs_on(subscription.spec.platform(keeper.platform))
+fn is_spare(
+    release: &Release,
+    subscription: &Subscription,
+    policy: &ChannelPolicy,
+    scope: &RetentionScope<'_>,
+) -> bool {
+    release.id.platform.runs_on(subscription.spec.platform(scope.platform))
         && release.channels.contains(&subscription.spec.channel)
         && !policy.yanked.contains(&release.id.version)
-        && (keeper.is_whole)(&release.artifact)
+        && (scope.is_whole)(&release.artifact)
 }

@@ -1,175 +1,126 @@
-//! Goes back to the previous release, because the new one failed or an operator asked for it.
+//! Rollbacks: the return to an earlier release, because the new one failed or an operator asked for it.
 //!
-//! A rollback waits for no gate. If there is no previous release, the failed one stays in place, because `current`
-//! must point to something. It is quarantined, and replaced by the next release, or when it is tried again.
+//! Without an earlier release, the failed one stays in place, because `current` must point to something. It is
+//! quarantined, and the next usable offer replaces it.
 
-use std::collections::BTreeSet;
+use super::Subscription;
+use super::attempt::{AttemptState, InstallAttempt};
+use super::backoff::QuarantineEntry;
+use super::plan::InstallCause;
+use crate::io::{AttemptOutcome, EventKind, FailureCause, InstallState, InstalledRelease, StepFailure};
 
-use semver::Version;
+/// Separates the id of an attempt from the suffix of its rollback.
+const SEPARATOR: &str = "-back-";
 
-use super::{Goal, Subscription};
-use crate::io::{
-    AttemptOutcome, EventKind, FailureCause, InstallDirection, InstallState, InstalledRelease, StepFailure,
-};
-
-/// Separates the name of an attempt from what its rollback adds.
-const BACK: &str = "-back-";
-
-/// Names a start during the rollback of the attempt `transaction`, so that a late answer to an earlier start is not
-/// mistaken for the answer to this one.
-pub(super) fn name(transaction: &str, attempts: u32) -> String {
-    let attempt = transaction.split_once(BACK).map_or(transaction, |(attempt, _)| attempt);
-    format!("{attempt}{BACK}{attempts}")
+/// The id of one start during the rollback of the attempt `transaction`. Each start has its own, so that a late
+/// response to an earlier one is ignored.
+pub(super) fn transaction(transaction: &str, starts: u32) -> String {
+    let attempt = transaction.split_once(SEPARATOR).map_or(transaction, |(attempt, _)| attempt);
+    format!("{attempt}{SEPARATOR}{starts}")
 }
 
 impl Subscription {
-    /// Leaves the release that is on trial for the one that is installed.
-    pub(super) fn roll_back(&mut self, direction: InstallDirection, reason: &str) {
-        let Some(goal) = self.goal.take() else { return };
-        // From a release that is repaired, nothing leads back.
-        match self.installed.clone().filter(|installed| *installed != goal.to) {
-            Some(back) => {
-                // What nobody could be asked to start did not end what ran before.
-                let runs = direction == InstallDirection::BackUntried;
-                self.go_back(goal.transaction, goal.to, back, direction, reason, runs);
+    /// Records that the release of the current attempt must be left. The next plan says for which other one.
+    pub(super) fn fail(&mut self, cause: InstallCause, reason: String) {
+        if let Some(attempt) = &mut self.attempt {
+            attempt.state = AttemptState::Failed { cause, reason };
+        }
+    }
+
+    /// Leaves the release of the current attempt for `target`, or ends the attempt if there is none.
+    pub(super) fn leave_current(&mut self, cause: InstallCause, target: Option<InstalledRelease>) {
+        let Some(InstallAttempt { transaction, to: left, state, .. }) = self.attempt.clone() else { return };
+        let reason = if let AttemptState::Failed { reason, .. } = state { reason } else { "it was yanked".to_owned() };
+        if let Some(target) = target {
+            // A start method that could not be invoked has not ended the previous release.
+            let target_is_running = cause == InstallCause::UntriedRollback;
+            let rollback = InstallAttempt::new(transaction, cause, Some(left), target);
+            return self.roll_back(rollback, &reason, target_is_running);
+        }
+        let (version, product) = (&left.version, self.spec.product.clone());
+        let has_predecessor = self.predecessor.is_some();
+        if has_predecessor {
+            self.stop_program();
+        }
+        self.unproven = None;
+        let outcome = match cause {
+            InstallCause::UntriedRollback => return self.drop_attempt(),
+            InstallCause::FailureRollback => {
+                let state = if has_predecessor { "it is stopped" } else { "there is no release to roll back to" };
+                let text = format!("{version} failed: {reason}; {state}; `updraft install {product}` tries it again");
+                self.quarantine(&left, &reason, text)
             }
-            // The link must not dangle.
-            None if direction == InstallDirection::BackUntried => {
-                self.goal = Some(goal);
-                self.drop_goal();
+            _ => {
+                let text = format!("{version} stays in place until another release is offered, though {reason}");
+                self.attempt.iter_mut().for_each(|attempt| attempt.cause = cause);
+                self.unproven = Some(left.clone()).filter(|_| !has_predecessor);
+                AttemptOutcome::new(EventKind::Alarm, left.version, text)
             }
-            None => self.stay(goal, direction, reason),
-        }
+        };
+        self.end(outcome);
     }
 
-    /// Ends the probation of a release that its channel has withdrawn. It may last hours, and the way back must not wait.
-    pub(crate) fn leave_withdrawn(&mut self, withdrawn: &BTreeSet<Version>) {
-        // One that is repaired is installed already: it stays until the channel offers another one.
-        let is_withdrawn =
-            |goal: &Goal| withdrawn.contains(&goal.to.version) && self.installed.as_ref() != Some(&goal.to);
-        if self.state == InstallState::Probation && self.goal.as_ref().is_some_and(is_withdrawn) {
-            self.roll_back(InstallDirection::BackByOperator, "it was yanked");
+    /// Begins a rollback. Only a failure quarantines the release that is left: an operator uses a hold.
+    pub(super) fn roll_back(&mut self, rollback: InstallAttempt, reason: &str, target_is_running: bool) {
+        let failed = rollback.from.clone().filter(|_| rollback.cause == InstallCause::FailureRollback);
+        let target = rollback.to.version.clone();
+        self.attempt = Some(InstallAttempt { reason: Some(reason.to_owned()), ..rollback });
+        if let Some(failed) = failed {
+            let text = format!("{} failed: {reason}; rolling back to {target}", failed.version);
+            let outcome = self.quarantine(&failed, reason, text.clone());
+            self.write_journal(InstallState::RollingBack, Some(outcome));
+            self.emit(EventKind::InstallFailed, failed.version, text);
         }
+        self.switch(target_is_running);
     }
 
-    /// Leaves `left` for `back`, which `runs` already or is to be started.
-    pub(super) fn go_back(
-        &mut self,
-        transaction: String,
-        left: InstalledRelease,
-        back: InstalledRelease,
-        direction: InstallDirection,
-        reason: &str,
-        runs: bool,
-    ) {
-        self.state = InstallState::RollingBack;
-        let to = back.version.clone();
-        let way = Goal::new(transaction, Some(left.clone()), back);
-        self.goal = Some(Goal { direction, why: Some(reason.to_owned()), runs, ..way });
-        // A rollback by an operator says nothing about the release; a hold keeps it from coming back.
-        if direction == InstallDirection::Back {
-            let text = format!("{} failed: {reason}; rolling back to {to}", left.version);
-            let outcome = self.failure(&left, reason, text.clone());
-            self.write_line(Some(outcome));
-            self.tell(EventKind::InstallFailed, left.version, text);
-        }
-        self.arm();
+    /// Quarantines a release that has failed, and returns the outcome for the journal.
+    pub(super) fn quarantine(&mut self, failed: &InstalledRelease, reason: &str, text: String) -> AttemptOutcome {
+        let failures = self.quarantine.get(&failed.artifact).map_or(1, |entry| entry.failures.saturating_add(1));
+        self.quarantine.insert(failed.artifact, QuarantineEntry { reason: reason.to_owned(), failures, timer: None });
+        let quarantine = Some((failed.artifact, reason.to_owned()));
+        AttemptOutcome { quarantine, ..AttemptOutcome::new(EventKind::InstallFailed, failed.version.clone(), text) }
     }
 
-    /// `bad` is not tried again for some time.
-    pub(super) fn failure(&mut self, bad: &InstalledRelease, reason: &str, text: String) -> AttemptOutcome {
-        let has_failed_before = self.quarantine.insert(bad.artifact, reason.to_owned()).is_some();
-        self.failures = if has_failed_before { self.failures.saturating_add(1) } else { 1 };
-        self.barred = None;
-        AttemptOutcome {
-            kind: EventKind::InstallFailed,
-            version: bad.version.clone(),
-            text,
-            installed: None,
-            quarantine: Some((bad.artifact, reason.to_owned())),
-        }
-    }
-
-    /// Nothing to go back to.
-    fn stay(&mut self, goal: Goal, direction: InstallDirection, reason: &str) {
-        let version = goal.to.version.clone();
-        let outcome = if direction == InstallDirection::Back {
-            let text = format!(
-                "{version} failed: {reason}; there is no release to roll back to; `updraft install {}` tries it again",
-                self.spec.product
-            );
-            self.failure(&goal.to, reason, text)
+    /// Handles a rollback target that is no longer on the disk.
+    pub(super) fn rollback_target_lost(&mut self, reason: &str) {
+        let Some(attempt) = &mut self.attempt else { return };
+        let reason = format!("cannot roll back to {}: {reason}", attempt.to.version);
+        let left = attempt.from.clone().unwrap_or_else(|| attempt.to.clone());
+        if self.installed.as_ref().is_some_and(|installed| *installed != attempt.to && *installed != left) {
+            // An operator chose an older release than the installed one, which is still there.
+            (attempt.to, attempt.state) = (left, AttemptState::Failed { cause: attempt.cause, reason });
         } else {
-            let text = format!("{version} stays in place until another release is offered, though {reason}");
-            AttemptOutcome { kind: EventKind::Alarm, version, text, installed: None, quarantine: None }
-        };
-        self.state = self.rest();
-        self.end(goal, outcome);
-    }
-
-    /// The release that was to come back is not there any more.
-    pub(super) fn lost(&mut self, reason: &str) {
-        let Some(goal) = self.goal.take() else { return };
-        let reason = format!("cannot roll back to {}: {reason}", goal.to.version);
-        match (self.installed.clone(), goal.from.clone()) {
-            // An operator wanted an older one than what ran before the trial.
-            (Some(installed), Some(left)) if installed != goal.to && installed != left => {
-                return self.go_back(goal.transaction, left, installed, goal.direction, &reason, false);
-            }
-            _ => self.state = self.rest(),
+            let text = format!("{reason}; {} stays in place", left.version);
+            self.end(AttemptOutcome::new(EventKind::Alarm, left.version, text));
         }
-        let stays = goal.from.as_ref().map_or(&goal.to.version, |left| &left.version);
-        let outcome = AttemptOutcome {
-            kind: EventKind::Alarm,
-            version: stays.clone(),
-            text: format!("{reason}; {stays} stays in place"),
-            installed: None,
-            quarantine: None,
-        };
-        self.end(goal, outcome);
     }
 
-    /// The release that is back could not be started: once more, until it was tried often enough.
-    pub(super) fn back_not_started(&mut self, failure: &StepFailure, now_ms: u64) {
-        let Some(goal) = &self.goal else { return };
-        if goal.direction == InstallDirection::BackUntried && failure.cause == FailureCause::Starter {
-            // The machine may have been started anew from the link meanwhile, else what ran before runs on.
+    /// Handles a rollback target that did not start. The start is retried up to `max_attempts`.
+    pub(super) fn rollback_start_failed(&mut self, failure: &StepFailure, now_ms: u64) {
+        let Some(attempt) = &self.attempt else { return };
+        if attempt.cause == InstallCause::UntriedRollback && failure.cause == FailureCause::Starter {
+            // Either the machine has started the target from the link meanwhile, or the target still runs.
             self.finish_rollback(None);
-        } else if goal.attempts >= self.trial.max_attempts {
+        } else if attempt.starts >= self.settings.max_attempts {
             self.finish_rollback(Some(&failure.reason));
         } else {
             self.retry_later(&failure.reason, now_ms);
         }
     }
 
-    /// The release before is back. `trouble` is why it could not be started.
-    pub(super) fn finish_rollback(&mut self, trouble: Option<&str>) {
-        let Some(goal) = self.goal.take() else { return };
-        let was_installed = self.installed.replace(goal.to.clone());
-        // Back from a trial, what runs is what was installed all the time.
-        if let Some(left) = was_installed.filter(|left| *left != goal.to) {
-            self.previous = Some(left);
+    /// Ends a rollback. `start_error` says why its target could not be started.
+    pub(super) fn finish_rollback(&mut self, start_error: Option<&str>) {
+        let Some(InstallAttempt { cause, from, to, reason, .. }) = self.attempt.clone() else { return };
+        let left = from.map(|left| format!(" from {}", left.version)).unwrap_or_default();
+        let reason = reason.map(|reason| format!(": {reason}")).unwrap_or_default();
+        let mut text = format!("rolled back{left} to {}{reason}", to.version);
+        if let Some(error) = start_error {
+            text = format!("{text}; it could not be started: {error}");
+            self.emit(EventKind::Alarm, to.version, text.clone());
         }
-        self.state = InstallState::Committed;
-        let left = goal.from.as_ref().map(|left| format!(" from {}", left.version)).unwrap_or_default();
-        let why = goal.why.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
-        let mut text = format!("rolled back{left} to {}{why}", goal.to.version);
-        if let Some(trouble) = trouble {
-            text = format!("{text}; it could not be started: {trouble}");
-            self.tell(EventKind::Alarm, goal.to.version.clone(), text.clone());
-        }
-        let outcome = AttemptOutcome {
-            // No vote against the release, which was never started.
-            kind: if goal.direction == InstallDirection::BackUntried {
-                EventKind::InstallPostponed
-            } else {
-                EventKind::RolledBack
-            },
-            version: goal.to.version.clone(),
-            text,
-            installed: Some((goal.to.clone(), self.previous.clone())),
-            quarantine: None,
-        };
-        self.end(goal, outcome);
+        // A release that was never started gets no vote against it.
+        let is_untried = cause == InstallCause::UntriedRollback;
+        self.end_installed(if is_untried { EventKind::InstallPostponed } else { EventKind::RolledBack }, text);
     }
 }

@@ -5,18 +5,26 @@ use std::collections::BTreeMap;
 use semver::Version;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::names::Channel;
+use updraft_protocol::node_status::Labels;
+use updraft_protocol::time::UtcTime;
 
+use super::backoff::MAX_BACKOFF_MS;
+use super::maintenance::OwnWindows;
+use super::plan::{Gate, GateReason, InstallRequest, PlanAction, PlanVerdict};
 use super::probation::WATCHDOG_MS;
 use super::*;
 use crate::io::samples::release;
-use crate::io::{Activation, FailureCause, HealthPolicy, HealthProbe, StartMethod, StepFailure};
+use crate::io::{
+    Activation, CommandRefusal, DiskState, FailureCause, HealthPolicy, HealthProbe, Now, RollbackOptions, StartMethod,
+    StepFailure,
+};
 
 mod any_order;
-mod asking;
+mod attempts;
 mod damage;
+mod hook;
 mod operator;
-mod restarts;
-mod trial;
+mod recovery;
 
 const DIRECTORY: &str = "/opt/app";
 
@@ -29,7 +37,7 @@ fn spec() -> SubscriptionSpec {
     }
 }
 
-fn trial() -> ActivationSettings {
+fn settings() -> ActivationSettings {
     let health = HealthPolicy {
         check: HealthProbe::Http("http://127.0.0.1:1/".to_owned()),
         interval_ms: 1_000,
@@ -46,6 +54,25 @@ fn trial() -> ActivationSettings {
         max_attempts: 3,
         allow_setuid: false,
     }
+}
+
+fn closed(name: GateName, reason: GateReason) -> Gate {
+    Gate { name, open: false, reason, opens_at: None }
+}
+
+/// Calls `act` with the context of a node that has no metadata.
+fn with_context<T>(now: Now, act: impl FnOnce(&PlanContext<'_>) -> T) -> T {
+    let (platform, labels, windows) = (&Platform::any(), &Labels::new(), &OwnWindows::default());
+    act(&PlanContext {
+        view: None,
+        platform,
+        labels,
+        node_id: b"node",
+        windows,
+        turn_denial: None,
+        metadata_deadline_ms: None,
+        now,
+    })
 }
 
 /// Something that a shell is busy with.
@@ -73,7 +100,7 @@ enum Answer {
 /// A disk, a planner that always wants the newest release, and shells that answer when they are told to.
 struct World {
     subscription: Subscription,
-    trial: ActivationSettings,
+    settings: ActivationSettings,
     newest: u64,
     now_ms: u64,
     open: Vec<Open>,
@@ -103,12 +130,12 @@ struct World {
 }
 
 impl World {
-    fn new(trial: ActivationSettings) -> Self {
-        let found = Recovered { trial: trial.clone(), ..Recovered::default() };
+    fn new(settings: ActivationSettings) -> Self {
+        let found = Recovered { settings: settings.clone(), ..Recovered::default() };
         let subscription = Subscription::restore(spec(), found, 0);
         Self {
             subscription,
-            trial,
+            settings,
             newest: 0,
             now_ms: 0,
             open: Vec::new(),
@@ -133,6 +160,10 @@ impl World {
 
     /// Carries out the first `most` effects: a crash swallows the others.
     fn carry_out(&mut self, most: usize) {
+        if self.subscription.needs_plan() {
+            self.plan_locally();
+        }
+        self.subscription.switch_when_cleared(None, self.now());
         for effect in self.subscription.take_effects().into_iter().take(most) {
             match effect {
                 Effect::Journal(line) => {
@@ -144,14 +175,19 @@ impl World {
                     self.ask(Open::Stage(transaction));
                 }
                 Effect::Install { effect: InstallEffect::Switch { transaction, release_dir, is_new }, .. } => {
-                    assert_eq!(is_new, self.subscription.state == InstallState::Armed);
+                    assert_eq!(is_new, self.subscription.state() == InstallState::Armed);
                     self.ask(Open::Switch(transaction, release_dir));
                 }
                 Effect::Install { effect: InstallEffect::Activate { transaction, is_first, .. }, .. } => {
                     let (goes_forward, installed) =
-                        (self.subscription.state == InstallState::Switched, self.subscription.installed.as_ref());
+                        (self.subscription.state() == InstallState::Switched, self.subscription.installed.as_ref());
                     let is_installed = installed.map(|installed| &installed.release_dir) == self.current.as_ref();
-                    assert_eq!(is_first, goes_forward && !is_installed, "people may have changed it since");
+                    let is_adopted = self.subscription.unproven.is_some();
+                    assert_eq!(
+                        is_first,
+                        goes_forward && !is_installed && !is_adopted,
+                        "people may have changed it since"
+                    );
                     let is_counted = goes_forward && !self.is_own;
                     if is_counted && self.unwritten.is_empty() {
                         *self.starts.entry(transaction.clone()).or_default() += 1;
@@ -165,6 +201,76 @@ impl World {
                 _ => {}
             }
         }
+    }
+
+    /// Runs the real planner without metadata, which is enough for rollbacks and restarts.
+    fn plan_locally(&mut self) {
+        let now = self.now();
+        let plan = with_context(now, |context| self.subscription.next_plan(context, false));
+        self.subscription.carry_out(plan, || "local".to_owned(), None, now);
+    }
+
+    fn begin(&mut self, release: &Arc<Release>, transaction: String) {
+        self.subscription.begin_install(InstallCause::Update, release, || transaction, None);
+    }
+
+    fn request_install(&mut self, id: u64) {
+        let request = InstallRequest { version: None, is_immediate: false };
+        let result = with_context(self.now(), |context| self.subscription.request_install(id, &request, context));
+        result.expect("no version is named");
+    }
+
+    fn roll_back(&mut self, to: Option<&Version>, kept: &[InstalledRelease], hold: bool) -> Result<(), CommandRefusal> {
+        self.transactions += 1;
+        let options = RollbackOptions { to: to.cloned(), hold, ..RollbackOptions::default() };
+        let ids = (1, format!("t{}", self.transactions));
+        with_context(self.now(), |context| self.subscription.request_rollback(ids, &options, kept, context))
+    }
+
+    fn is_quarantined(&mut self, artifact: &Digest) -> bool {
+        let now = self.wall();
+        self.subscription.start_quarantine_timers(now);
+        self.subscription.quarantined(now).any(|failure| failure.artifact == *artifact && failure.until.is_some())
+    }
+
+    /// The artifacts whose step waits for a retry.
+    fn postponed(&self) -> Vec<Digest> {
+        self.subscription.step_backoffs(self.now()).map(|backoff| backoff.artifact).collect()
+    }
+
+    /// The disk has every release up to the newest.
+    fn disk(&self) -> DiskState {
+        DiskState {
+            current: self.current.clone(),
+            trees: (1..=self.newest.max(2)).map(|minor| release_dir(&release(minor))).collect(),
+            started_this_node: self.is_own && self.current.is_some(),
+            ..DiskState::default()
+        }
+    }
+
+    fn recovered(&self) -> Recovered {
+        Recovered {
+            journal: self.journal.clone().map(|line| JournalEntry { outcome: None, ..line }),
+            installed: self.installed.clone(),
+            previous: self.previous.clone(),
+            proven: self.proved.clone(),
+            quarantine: self.quarantine.clone(),
+            holds: self.subscription.holds.clone(),
+            disk: self.disk(),
+            settings: self.settings.clone(),
+            is_assigned: false,
+        }
+    }
+
+    /// Starts the node from `found`.
+    fn restore(&mut self, found: Recovered) {
+        self.open.clear();
+        self.subscription = Subscription::restore(spec(), found, self.now_ms);
+        self.carry_out(usize::MAX);
+    }
+
+    fn now(&self) -> Now {
+        Now { wall: self.wall(), mono_ms: self.now_ms }
     }
 
     /// Nothing is done whose line is not written.
@@ -189,7 +295,8 @@ impl World {
             self.watched_ms = 0;
         }
         let Some(outcome) = &line.outcome else { return };
-        if outcome.kind == EventKind::Installed && self.trial.health.is_some() {
+        let is_proven = line.attempts == 0 && line.to.as_ref().is_some_and(|to| self.proved.contains(to));
+        if outcome.kind == EventKind::Installed && self.settings.health.is_some() && !is_proven {
             assert!(self.watched_ms >= 10_000, "a success was reported {} ms into probation", self.watched_ms);
             assert_eq!(self.last_check, Some(true), "a success was reported without a healthy check");
         }
@@ -222,19 +329,18 @@ impl World {
 
     /// What the planner does once a second: what is damaged is restored before anything newer is installed.
     fn plan(&mut self) {
-        let is_barred = self.subscription.barred_until(self.wall()).is_some();
-        let rests = |artifact: &Digest| is_barred && self.subscription.quarantine.contains_key(artifact);
-        let damaged = self.subscription.damaged().filter(|(installed, _)| !rests(&installed.artifact));
-        let damaged = damaged.map(|(installed, _)| installed.version.minor);
-        let wanted = release(damaged.unwrap_or(self.newest));
-        let has = self.subscription.installed.as_ref().is_some_and(|installed| installed.version >= wanted.id.version);
-        let barred = rests(&wanted.artifact) || self.subscription.holds.of(&wanted.id.version).is_some();
-        let is_put_off = self.subscription.put_off(self.now_ms).any(|retry| retry.artifact == wanted.artifact);
-        if is_put_off || damaged.is_none() && (self.newest == 0 || has || barred) {
+        let installed = self.subscription.installed.clone();
+        let damaged = installed.clone().filter(|_| self.subscription.damage().is_some());
+        let damaged = damaged.filter(|installed| !self.is_quarantined(&installed.artifact));
+        let wanted = release(damaged.as_ref().map_or(self.newest, |installed| installed.version.minor));
+        let has = installed.is_some_and(|installed| installed.version >= wanted.id.version);
+        let is_held = self.subscription.holds.of_version(&wanted.id.version).is_some();
+        let is_blocked = (self.is_quarantined(&wanted.artifact) || is_held) && !self.subscription.is_awaited();
+        if self.postponed().contains(&wanted.artifact) || damaged.is_none() && (self.newest == 0 || has || is_blocked) {
             self.subscription.abandon();
-        } else {
+        } else if !self.subscription.is_busy() {
             self.transactions += 1;
-            self.subscription.pursue(&wanted, format!("t{}", self.transactions), None);
+            self.begin(&wanted, format!("t{}", self.transactions));
         }
         self.carry_out(usize::MAX);
         self.subscription.artifact_complete(&wanted.artifact);
@@ -317,7 +423,7 @@ impl World {
 
     fn pass(&mut self, ms: u64) {
         self.now_ms += ms;
-        if self.subscription.state == InstallState::Probation {
+        if self.subscription.state() == InstallState::Probation {
             self.watched_ms += ms.min(5_000);
         }
         // A shell ends what it runs at its deadline; that its answer gets lost is the machine's to see.
@@ -328,7 +434,7 @@ impl World {
     }
 
     /// A launcher counted failed starts of what runs, and starts an older release.
-    fn put_back(&mut self) {
+    fn move_link_back(&mut self) {
         if let Some(older) = self.proved.iter().rev().find(|older| self.current.as_ref() != Some(&older.release_dir)) {
             self.open.clear();
             self.current = Some(older.release_dir.clone());
@@ -353,42 +459,29 @@ impl World {
         self.last_check = None;
         // Monotonic time starts anew.
         self.now_ms = 0;
-        let found = Recovered {
-            journal: self.journal.clone().map(|line| JournalEntry { outcome: None, ..line }),
-            installed: self.installed.clone(),
-            previous: self.previous.clone(),
-            stands: self.proved.iter().find(|release| self.current.as_ref() == Some(&release.release_dir)).cloned(),
-            current: self.current.clone(),
-            quarantine: self.quarantine.clone(),
-            holds: self.subscription.holds.clone(),
-            trial: self.trial.clone(),
-            launch_failure: None,
-            runs: self.is_own && self.current.is_some(),
-            is_assigned: false,
-        };
-        let on_trial =
+        let found = self.recovered();
+        let forward =
             found.journal.as_ref().filter(|line| !line.direction.is_rollback() && line.state.is_uninterruptible());
-        let starts = on_trial.filter(|line| line.to.as_ref().map(|to| &to.release_dir) == found.current.as_ref());
-        if let Some(line) = starts.filter(|_| found.runs && was_noted) {
+        let starts = forward.filter(|line| line.to.as_ref().map(|to| &to.release_dir) == found.disk.current.as_ref());
+        if let Some(line) = starts.filter(|_| found.disk.started_this_node && was_noted) {
             *self.starts.entry(line.transaction.clone()).or_default() += 1;
         }
-        self.subscription = Subscription::restore(spec(), found, self.now_ms);
-        self.carry_out(usize::MAX);
+        self.restore(found);
     }
 
     fn check(&self) {
         let is_start = |open: &&Open| matches!(open, Open::Switch(..) | Open::Activate(..));
         let working = self.open.iter().filter(is_start).count();
-        assert!(working <= 1, "two goals at once: {:?}", self.open);
+        assert!(working <= 1, "two attempts at once: {:?}", self.open);
         // A node that is the release itself must be started once more to see that it was started too often.
-        let most = self.trial.max_attempts + u32::from(self.is_own);
+        let most = self.settings.max_attempts + u32::from(self.is_own);
         for (transaction, count) in &self.starts {
             assert!(*count <= most, "{transaction} was started {count} times");
         }
         let is_known = self.unwritten.is_empty() && !self.subscription.is_busy();
         if let Some(installed) = self.installed.as_ref().filter(|_| is_known) {
             let runs = self.current.as_ref() == Some(&installed.release_dir);
-            assert!(runs, "{:?} runs, {installed:?} is installed, {:?}", self.current, self.subscription.state);
+            assert!(runs, "{:?} runs, {installed:?} is installed, {:?}", self.current, self.subscription.state());
         }
     }
 
@@ -404,7 +497,7 @@ impl World {
             }
             self.pass(1_000);
             self.plan();
-            let waits = self.subscription.goal.is_some() || self.subscription.put_off(self.now_ms).next().is_some();
+            let waits = self.subscription.attempt.is_some() || !self.postponed().is_empty();
             if !waits && self.open.is_empty() {
                 return;
             }
@@ -416,20 +509,20 @@ impl World {
 /// A world in which the node is what is installed.
 fn own_world(max_attempts: u32) -> World {
     let activation = Some(Activation { starter: StartMethod::Node, timeout_ms: 5_000 });
-    let mut world = World::new(ActivationSettings { activation, max_attempts, ..trial() });
+    let mut world = World::new(ActivationSettings { activation, max_attempts, ..settings() });
     world.is_own = true;
     world
 }
 
 /// A world in which 1.1.0 is installed and 1.2.0 is offered.
 fn with_one_installed() -> World {
-    first_installed(World::new(trial()))
+    first_installed(World::new(settings()))
 }
 
 fn first_installed(mut world: World) -> World {
     world.newest = 1;
     world.run_until_idle(Answer::Good);
-    assert_eq!(world.subscription.state, InstallState::Committed);
+    assert_eq!(world.subscription.state(), InstallState::Committed);
     world.newest = 2;
     world
 }
@@ -437,7 +530,7 @@ fn first_installed(mut world: World) -> World {
 /// Answers well until the subscription is in `state`.
 fn reach(world: &mut World, state: InstallState) {
     for _ in 0..20 {
-        if world.subscription.state == state {
+        if world.subscription.state() == state {
             return;
         }
         world.plan();

@@ -5,11 +5,24 @@ use std::sync::Arc;
 
 use semver::Version;
 use updraft_protocol::digest::Digest;
-use updraft_protocol::names::Product;
+use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::release::Release;
 
 use super::{InstalledRelease, PushedRole};
+
+/// The options of `updraft rollback`.
+#[derive(Debug, Clone, Default)]
+pub struct RollbackOptions {
+    /// The channel whose install is rolled back. Needed if the machine follows several channels of the product.
+    pub channel: Option<Channel>,
+    /// The version to roll back to; `None` for the previously installed version.
+    pub to: Option<Version>,
+    /// Whether to put a hold on the versions that are left, so that they are not installed again.
+    pub hold: bool,
+    /// Whether to accept a release that is yanked or below the security floor.
+    pub force: bool,
+}
 
 /// A command of an operator. If it is refused, the only effect is [`super::Effect::Refused`].
 #[derive(Debug, Clone)]
@@ -19,7 +32,7 @@ pub enum OperatorCommand {
     /// Install the offered release now, even if it failed on this machine before.
     Install {
         product: Product,
-        /// The expected version. The command is refused if another version is offered. `None` accepts any version.
+        /// The version to install, which the channel must offer. `None` for the newest usable offer.
         version: Option<Version>,
         /// Whether to install without waiting for the staged rollout or a maintenance window.
         skip_rollout: bool,
@@ -29,15 +42,14 @@ pub enum OperatorCommand {
     /// Roll back to an earlier release.
     RollBack {
         product: Product,
-        /// The version to roll back to; `None` for the previously installed version.
-        to: Option<Version>,
-        /// Whether to put a hold on the version that is replaced, so that it is not installed again.
-        hold: bool,
+        options: RollbackOptions,
         /// The releases that are still on disk, by install directory.
         kept: BTreeMap<String, Vec<InstalledRelease>>,
         /// The id under which a subscription reports the result of this command.
         request_id: u64,
     },
+    /// End the `Install` with this request id, because its client has gone.
+    CancelInstall(u64),
     /// Keep a version of a product from being installed. If `version` is `None`, hold all versions.
     Hold {
         product: Product,

@@ -38,6 +38,11 @@ impl Now {
         Self { wall: self.wall.plus_seconds(seconds), mono_ms: self.mono_ms.saturating_add(ms) }
     }
 
+    /// The wall clock at the monotonic time `at_ms`, rounded up; the present if that time has passed.
+    pub(crate) fn wall_at(self, at_ms: u64) -> UtcTime {
+        self.wall.plus_seconds(i64::try_from(at_ms.saturating_sub(self.mono_ms).div_ceil(1_000)).unwrap_or(i64::MAX))
+    }
+
     /// Whether time has passed continuously since `before`: the machine was not suspended, and its clock was not set.
     pub(crate) fn is_continuous(self, before: Self) -> bool {
         let passed_ms = self.mono_ms.saturating_sub(before.mono_ms);

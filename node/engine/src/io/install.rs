@@ -1,5 +1,6 @@
 //! The messages between the engine and the installer shell.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use semver::Version;
@@ -7,7 +8,7 @@ use updraft_protocol::names::Product;
 use updraft_protocol::release::Release;
 use updraft_protocol::time::UtcTime;
 
-use super::{Activation, HealthProbe, PatchStep, PreInstallHook};
+use super::{Activation, ActivationSettings, HealthProbe, InstalledRelease, PatchStep, PreInstallHook};
 
 /// One step of an install, for the installer to run. After a crash the same step may be requested again. Some steps are
 /// answered with an [`InstallResponse`].
@@ -62,10 +63,11 @@ pub enum InstallEffect {
         /// to its files count as part of the release.
         is_first: bool,
     },
-    /// Inspect the files of an installed release for damage and changes.
+    /// Inspect the files of an installed release for damage and changes, and read the state of its directory.
     Inspect {
         /// The name of the release's directory below `releases/`.
         release_dir: String,
+        settings: Box<ActivationSettings>,
     },
     /// Remove the files that the install attempt `transaction` left in `staging/`.
     Discard { transaction: String },
@@ -74,6 +76,8 @@ pub enum InstallEffect {
         /// Names of the directories below `releases/` that stay.
         keep: Vec<String>,
     },
+    /// Stop the product, and leave its files in place.
+    Stop { activation: Option<Activation> },
     /// Stop the product and remove it, except for files that were written into its directory.
     Remove { activation: Option<Activation> },
 }
@@ -117,6 +121,8 @@ pub enum InstallResponse {
         release_dir: String,
         found: TreeInspection,
     },
+    /// The product was stopped, or could not be.
+    Stopped { result: Result<(), String> },
     /// The removal of the product ended.
     Removed {
         /// The paths of the files that were left in place, or an error message.
@@ -178,6 +184,48 @@ pub struct TreeInspection {
     pub foreign: Option<String>,
     /// Duration of the inspection.
     pub duration_ms: u64,
+    /// The state of the install directory; `None` if it was not read.
+    pub disk: Option<DiskState>,
+}
+
+/// The state of an install directory and of its program, whatever the database says.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct DiskState {
+    /// The name below `releases/` that the link `current` points at.
+    pub current: Option<String>,
+    /// The names of the trees below `releases/`.
+    pub trees: BTreeSet<String>,
+    /// Whether the activation starts this very process, and has done so since the last switch.
+    pub started_this_node: bool,
+    /// The last failure that the launcher of this node saw: the tree, and the reason.
+    pub launch_failure: Option<(String, String)>,
+    pub program: Option<ProgramFault>,
+}
+
+impl DiskState {
+    /// The tree that `current` points at, if it exists.
+    pub(crate) fn current_tree(&self) -> Option<&str> {
+        self.current.as_deref().filter(|name| self.trees.contains(*name))
+    }
+
+    pub(crate) fn is_at(&self, release: &InstalledRelease) -> bool {
+        self.current.as_ref() == Some(&release.release_dir)
+    }
+
+    /// The reason for which the launcher saw `release` fail, as the end of a sentence; empty if it did not.
+    pub(crate) fn launch_failure_of(&self, release: &InstalledRelease) -> String {
+        let failure = self.launch_failure.as_ref().filter(|(tree, _)| *tree == release.release_dir);
+        failure.map(|(_, reason)| format!(": {reason}")).unwrap_or_default()
+    }
+}
+
+/// A problem with the program of an install directory.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ProgramFault {
+    /// The activation command once left a program running, and none runs now.
+    Ended,
+    /// A process still runs another tree than `current`, and may be what responds to the health check.
+    Outdated { tree: String, pid: u32 },
 }
 
 /// The failure of an install step.

@@ -3,7 +3,7 @@
 use semver::Version;
 use serde::{Deserialize, Serialize};
 use updraft_protocol::digest::Digest;
-use updraft_protocol::names::Product;
+use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::outcome::{InstallReport, InstallResult, if_understood};
 
 use super::EventKind;
@@ -15,6 +15,14 @@ pub struct InstalledRelease {
     pub artifact: Digest,
     /// The name of the release's directory below `releases/`.
     pub release_dir: String,
+}
+
+impl InstalledRelease {
+    /// The release that a tree is named after. The name lacks the full digest, so `artifact` is zero.
+    pub fn of_tree(name: &str) -> Option<Self> {
+        let version = name.rsplit_once('-')?.0.parse().ok()?;
+        Some(Self { version, artifact: Digest::ZERO, release_dir: name.to_owned() })
+    }
 }
 
 /// Whether an install attempt is an update or a rollback, and the cause of a rollback.
@@ -63,9 +71,42 @@ pub struct JournalEntry {
     /// The results of recent releases in the install directory, as reported to a seed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub results: Vec<InstallResult>,
+    /// The assigned channel from which the installed release came.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub channel: Option<Channel>,
+    /// Whether the node stopped in an orderly way during the probation, so that its next start does not count.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_clean_stop: bool,
+    /// Whether the node has stopped the program for another product, and must start it again if that one fails.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_suspended: bool,
     /// The result of the install attempt, if any, which is saved in one database transaction with this entry.
     #[serde(skip)]
     pub outcome: Option<AttemptOutcome>,
+}
+
+impl JournalEntry {
+    /// An entry of an update that names no releases yet.
+    pub fn new(directory: String, product: Product, state: InstallState, transaction: String) -> Self {
+        Self {
+            directory,
+            product,
+            state,
+            transaction,
+            from: None,
+            to: None,
+            attempts: 0,
+            direction: InstallDirection::Forward,
+            remaining_ms: None,
+            reason: None,
+            last: None,
+            results: Vec::new(),
+            channel: None,
+            is_clean_stop: false,
+            is_suspended: false,
+            outcome: None,
+        }
+    }
 }
 
 /// The result of an install attempt, or of a part of it. Saved in one database transaction with the attempt's journal
@@ -82,6 +123,13 @@ pub struct AttemptOutcome {
     pub installed: Option<(InstalledRelease, Option<InstalledRelease>)>,
     /// An artifact to quarantine, and the reason.
     pub quarantine: Option<(Digest, String)>,
+}
+
+impl AttemptOutcome {
+    /// An outcome that changes neither the installed release nor the quarantine.
+    pub fn new(kind: EventKind, version: Version, text: String) -> Self {
+        Self { kind, version, text, installed: None, quarantine: None }
+    }
 }
 
 /// The state of an install. The journal and the JSON output use the same name for each state.

@@ -9,6 +9,9 @@ pub enum CommandRefusal {
     /// The clock is before the date on which this program was built.
     #[error("{0}")]
     ClockIsWrong(String),
+    /// A gate is closed.
+    #[error("{0}")]
+    Blocked(String),
     #[error("{0}")]
     Other(String),
 }

@@ -29,7 +29,7 @@ pub(super) const FILES: &[(&str, &str, &str)] = &[
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::engine::install::gates::GateName;
+    use crate::engine::install::plan::GateName;
 
     #[test]
     fn the_page_explains_every_gate() {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use semver::Version;
 use tokio::sync::{mpsc, oneshot};
-use updraft_protocol::names::{Platform, Product};
+use updraft_protocol::names::{Channel, Platform, Product};
 use updraft_protocol::release::Release;
 
 use super::{trust, views};
@@ -24,13 +24,12 @@ use crate::control::messages::{
 use crate::control::reply::ReplySender;
 use crate::control::results::{GuestsView, HoldRow, HoldView, InstallView};
 use crate::control::views::{HistoryView, Schema, StatusView};
-use crate::engine::install::{Subscription, WishEnd};
-use crate::engine::io::{CommandRefusal, Effect, InstallState, OperatorCommand};
+use crate::engine::install::{RequestResult, Subscription};
+use crate::engine::io::{CommandRefusal, Effect, InstallState, OperatorCommand, RollbackOptions};
 use crate::gateway::ServedRepository as _;
 use crate::runtime::Runtime;
 use crate::runtime::access::members;
 use crate::runtime::event_loop::{EventLoop, PollResult};
-use crate::runtime::install::directories::InstallJob;
 use crate::runtime::install::journal;
 use crate::runtime::install::journal::PersistResult;
 use crate::runtime::publishing::ceremony;
@@ -63,7 +62,7 @@ struct PendingInstall {
 pub(crate) fn refusal_error(refusal: &CommandRefusal) -> ErrorBody {
     let code = match refusal {
         CommandRefusal::NothingToDo(_) => ErrorCode::NothingToDo,
-        CommandRefusal::ClockIsWrong(_) => ErrorCode::BlockedByPolicy,
+        CommandRefusal::ClockIsWrong(_) | CommandRefusal::Blocked(_) => ErrorCode::BlockedByPolicy,
         CommandRefusal::Other(_) => ErrorCode::Error,
     };
     ErrorBody::new(code, refusal.to_string())
@@ -125,11 +124,10 @@ impl CallHandler {
                 let output = output.map(|path| OutputFile { path, file: files.next().map(Arc::new) });
                 self.fetch(product, version, platform, output).await
             }
-            ApiRequest::Install { product, version, now } => {
-                let installing = self.event_loop.run(move |runtime| Box::pin(runtime.install(product, version, now)));
-                self.wait_for_install(installing.await??).await
+            ApiRequest::Install { product, version, now } => self.install(product, version, now).await,
+            ApiRequest::Rollback { product, channel, to, hold, force } => {
+                self.roll_back(product, RollbackOptions { channel, to, hold, force }).await
             }
-            ApiRequest::Rollback { product, to, hold } => self.roll_back(product, to, hold).await,
             ApiRequest::Hold { product, version, reason } => self.hold(product, version, Some(reason)).await,
             ApiRequest::Unhold { product, version } => self.hold(product, version, None).await,
             ApiRequest::Verify { product } => self.verify(product).await,
@@ -214,7 +212,23 @@ impl CallHandler {
         self.event_loop.poll_until_done(&self.reply, move |runtime| runtime.poll_install(&pending)).await
     }
 
-    async fn roll_back(&self, product: Product, to: Option<Version>, hold: bool) -> CallResult {
+    async fn install(&self, product: Product, version: Option<Version>, skip_rollout: bool) -> CallResult {
+        let beginning = self.event_loop.run(move |runtime| {
+            Box::pin(async move {
+                let pending = runtime.begin_request(&product, None, false);
+                let command = OperatorCommand::Install { product, version, skip_rollout, request_id: pending.number };
+                runtime.handle_command(command).await.map(|()| pending)
+            })
+        });
+        let pending = beginning.await??;
+        let request_id = pending.number;
+        let result = self.wait_for_install(pending).await;
+        // The request must not outlive a client that has disconnected.
+        self.run_command(move |_| Ok(OperatorCommand::CancelInstall(request_id))).await?;
+        result
+    }
+
+    async fn roll_back(&self, product: Product, options: RollbackOptions) -> CallResult {
         let wanted = product.clone();
         let directories = self.event_loop.query(move |runtime| runtime.directories_of(&wanted)).await?;
         let storage = self.event_loop.storage.clone();
@@ -227,9 +241,9 @@ impl CallHandler {
         let kept = kept.await.map_err(failure)?;
         let beginning = self.event_loop.run(move |runtime| {
             Box::pin(async move {
-                let pending = runtime.begin_request(&product, true);
+                let pending = runtime.begin_request(&product, options.channel.as_ref(), true);
                 runtime
-                    .handle_command(OperatorCommand::RollBack { product, to, hold, kept, request_id: pending.number })
+                    .handle_command(OperatorCommand::RollBack { product, options, kept, request_id: pending.number })
                     .await?;
                 Ok::<_, ErrorBody>(pending)
             })
@@ -285,11 +299,7 @@ impl Runtime {
                 .engine
                 .subscriptions()
                 .iter()
-                .map(|subscription| {
-                    let mut view = views::subscription(&self.engine, subscription, explain);
-                    self.programs.report(subscription, &mut view);
-                    view
-                })
+                .map(|subscription| views::subscription(&self.engine, subscription, explain))
                 .chain(self.faulty.iter().cloned())
                 .chain(self.failed_assignments())
                 .collect(),
@@ -355,34 +365,13 @@ impl Runtime {
         })
     }
 
-    fn install_of(&self, product: &Product) -> Option<&Subscription> {
-        self.engine.subscriptions().iter().find(|s| s.spec.product == *product && s.spec.directory.is_some())
-    }
-
     /// Assigns a number to an operator's install or rollback request.
-    fn begin_request(&mut self, product: &Product, is_rollback: bool) -> PendingInstall {
+    fn begin_request(&mut self, product: &Product, channel: Option<&Channel>, is_rollback: bool) -> PendingInstall {
         self.request_count += 1;
-        let found = self.install_of(product);
-        let left = found.and_then(|found| found.on_trial().filter(|_| is_rollback).or(found.installed.as_ref()));
+        let found = self.engine.subscriptions().iter().find(|one| one.spec.installs(product, channel));
+        let left = found.and_then(|found| found.on_probation().filter(|_| is_rollback).or(found.installed.as_ref()));
         let from = left.map(|left| left.version.to_string());
         PendingInstall { product: product.clone(), from, number: self.request_count, is_rollback }
-    }
-
-    async fn install(
-        &mut self,
-        product: Product,
-        version: Option<Version>,
-        skip_rollout: bool,
-    ) -> Result<PendingInstall, ErrorBody> {
-        let pending = self.begin_request(&product, false);
-        let request_id = pending.number;
-        let command = OperatorCommand::Install { product: product.clone(), version, skip_rollout, request_id };
-        let effects = self.command_effects(command)?;
-        for directory in self.directories_of(&product) {
-            self.install_step(&directory, InstallJob::LiftQuarantine).await;
-        }
-        self.apply_effects(effects).await;
-        Ok(pending)
     }
 
     fn directories_of(&self, product: &Product) -> Vec<String> {
@@ -429,8 +418,8 @@ impl Runtime {
         let PendingInstall { product, from, number, is_rollback } = pending;
         let subscriptions = self.engine.subscriptions().iter().filter(|s| s.spec.product == *product);
         let requested = subscriptions.filter_map(|subscription| {
-            let request = subscription.wish.as_ref().filter(|request| request.number >= *number)?;
-            Some((request.end.as_ref(), subscription))
+            let request = subscription.request.as_ref().filter(|request| request.id >= *number)?;
+            Some((request.result.as_ref(), subscription))
         });
         if let Some((_, waiting)) = requested.clone().find(|(end, _)| end.is_none()) {
             return ControlFlow::Continue(self.progress_of(waiting));
@@ -451,7 +440,7 @@ impl Runtime {
             };
             RequestProgress { text, ..RequestProgress::local(phase, 0, None) }
         };
-        match (subscription.state, subscription.wanted()) {
+        match (subscription.state(), subscription.wanted()) {
             (InstallState::Fetching, Some(release)) => views::fetch_progress(&self.engine, &release.artifact),
             (InstallState::Verified, Some(release)) => RequestProgress {
                 phase: ProgressPhase::Staging,
@@ -466,14 +455,14 @@ impl Runtime {
     fn install_result(
         &self,
         subscription: &Subscription,
-        end: &WishEnd,
+        end: &RequestResult,
         from: Option<&str>,
         is_rollback: bool,
     ) -> Result<ApiResponse, ErrorBody> {
         let product = &subscription.spec.product;
         let installed = subscription.installed.as_ref().map(|installed| installed.version.to_string());
         let (code, text) = match end {
-            WishEnd::UpToDate => {
+            RequestResult::UpToDate => {
                 let at = installed.map_or_else(String::new, |version| format!(" ({version})"));
                 let body = ErrorBody::new(ErrorCode::NothingToDo, format!("{product} is up to date{at}"));
                 let polls_web_seeds =
@@ -485,14 +474,14 @@ impl Runtime {
                     None => body,
                 });
             }
-            WishEnd::Blocked => {
-                let reason = views::reason(&self.engine, subscription).unwrap_or_default();
+            RequestResult::Blocked(reason) => {
+                let reason = views::network_problem(&self.engine).unwrap_or_else(|| reason.clone());
                 let body = ErrorBody::new(ErrorCode::BlockedByPolicy, reason);
                 return Err(body.with_hint("updraft status --explain shows every gate"));
             }
-            WishEnd::RolledBack(text) if !is_rollback => (ErrorCode::RolledBack, text.clone()),
-            WishEnd::Failed(text) => (ErrorCode::Error, text.clone()),
-            WishEnd::Installed | WishEnd::RolledBack(_) => {
+            RequestResult::RolledBack(text) if !is_rollback => (ErrorCode::RolledBack, text.clone()),
+            RequestResult::Failed(text) => (ErrorCode::Error, text.clone()),
+            RequestResult::Installed | RequestResult::RolledBack(_) => {
                 let directory = subscription.spec.directory.as_ref().map(Into::into).unwrap_or_default();
                 let (product, from, to) = (product.clone(), from.map(str::to_owned), installed.unwrap_or_default());
                 return Ok(ApiResponse::Install(InstallView { schema: Schema, product, directory, from, to }));

@@ -1,5 +1,6 @@
 //! The engine's state in the types of the local API.
 
+use semver::Version;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::head::EvidenceSummary;
 use updraft_protocol::members::Refusal;
@@ -18,19 +19,19 @@ use crate::control::views::{
 };
 use crate::engine::Engine;
 use crate::engine::install::Subscription;
-use crate::engine::install::gates::{Gate, OpenedBy, Verdict};
-use crate::engine::io::{InstallState, Now};
+use crate::engine::install::plan::{Gate, OpenedBy, Plan, PlanVerdict};
+use crate::engine::io::{InstallState, Now, ProgramFault};
 use crate::engine::metadata::evidence::alarm;
 use crate::engine::transfer::fetch::TransferView;
 use crate::swarm::SwarmCounters;
 
 fn gate(gate: &Gate) -> GateView {
-    let verdict = match gate.name.opened_by(gate.opens_at) {
+    let verdict = match gate.opened_by() {
         _ if gate.open => GateVerdict::Open,
         OpenedBy::Time => GateVerdict::Waiting,
         OpenedBy::Machine | OpenedBy::Seed => GateVerdict::Closed,
     };
-    GateView { gate: gate.name.to_string(), verdict, reason: gate.reason.clone(), opens_at: gate.opens_at }
+    GateView { gate: gate.name.to_string(), verdict, reason: gate.reason.to_string(), opens_at: gate.opens_at }
 }
 
 fn progress(view: &TransferView) -> TransferProgress {
@@ -81,37 +82,50 @@ pub(crate) fn refusal_text(refusal: Refusal) -> String {
     format!("the seed does not admit this node: {refusal}{advice}")
 }
 
+/// The reason why this node gets no metadata, if the seed refuses it or it has none yet.
+pub(crate) fn network_problem(engine: &Engine) -> Option<String> {
+    let unconnected = || match engine.dial_error() {
+        Some(unreached) => format!("no peer is connected: {unreached}"),
+        None if engine.connected_peers() == 0 => "no peer is connected yet".to_owned(),
+        None => "fetching the repository's metadata".to_owned(),
+    };
+    engine.refused().map(refusal_text).or_else(|| engine.catalog().is_none().then(unconnected))
+}
+
+fn program_fault_text(fault: &ProgramFault, installed: &Version) -> String {
+    match fault {
+        ProgramFault::Ended => format!(
+            "the program that `activate` started for {installed} has ended; it is started again when the node starts. If it needs an output, redirect that in `activate`: the node closes its own"
+        ),
+        ProgramFault::Outdated { tree, pid } => format!(
+            "{installed} is installed, but process {pid} still runs {tree} and may be what answers the health check: restart it"
+        ),
+    }
+}
+
 /// Returns a sentence that explains why a subscription is in its current state, if there is an explanation.
 pub(crate) fn reason(engine: &Engine, subscription: &Subscription) -> Option<String> {
-    let waits = matches!(subscription.state, InstallState::Idle | InstallState::Committed);
-    if let Some(refusal) = engine.refused().filter(|_| waits) {
-        return Some(refusal_text(refusal));
+    if let Some((fault, installed)) = subscription.program_fault().zip(subscription.installed.as_ref()) {
+        return Some(program_fault_text(fault, &installed.version));
     }
-    if engine.catalog().is_none() {
-        let peers = engine.connected_peers();
-        return Some(match engine.dial_error() {
-            Some(unreached) => format!("no peer is connected: {unreached}"),
-            None if peers == 0 => "no peer is connected yet".to_owned(),
-            None => "fetching the repository's metadata".to_owned(),
-        });
+    let waits = matches!(subscription.state(), InstallState::Idle | InstallState::Committed);
+    if let Some(problem) = network_problem(engine).filter(|_| waits) {
+        return Some(problem);
     }
     if let Some(release) = subscription.wanted()
-        && subscription.state == InstallState::Fetching
+        && subscription.state() == InstallState::Fetching
         && let waiting = engine.waiting_for(&release.artifact)
         && let Some(reason) = waiting.or_else(|| engine.patch_under_way(&release.artifact).map(ToString::to_string))
     {
         return Some(reason);
     }
-    let decision = subscription.decision.as_ref();
-    let blocked = decision.filter(|decision| matches!(decision.verdict, Verdict::Blocked | Verdict::Nothing));
-    if let Some(gate) = blocked.and_then(|decision| decision.blocked_by()).filter(|_| waits) {
-        return Some(match (gate.opens_at, gate.name.opened_by(gate.opens_at)) {
-            (Some(time), OpenedBy::Time) => format!("{}; opens at {time}", gate.reason),
-            (Some(time), _) => format!("{}; the next try is at {time}", gate.reason),
-            (None, _) => gate.reason.clone(),
-        });
+    let is_blocked = |plan: &&Plan| waits && matches!(plan.verdict, PlanVerdict::Blocked | PlanVerdict::Nothing);
+    if let Some(plan) = subscription.plan.as_ref().filter(is_blocked)
+        && let Some(gate) = plan.blocked_by()
+    {
+        return Some(format!("{}{gate}", plan.subject()));
     }
-    let installed = subscription.installed.as_ref().filter(|_| subscription.state == InstallState::Committed);
+    let installed = subscription.installed.as_ref().filter(|_| subscription.state() == InstallState::Committed);
     let how = installed.and_then(|installed| engine.describe_fetch(&installed.artifact));
     let how = how.map(|how| format!("; {how}")).unwrap_or_default();
     Some(format!("{}{how}", subscription.reason)).filter(|reason| !reason.is_empty())
@@ -119,12 +133,12 @@ pub(crate) fn reason(engine: &Engine, subscription: &Subscription) -> Option<Str
 
 pub(crate) fn subscription(engine: &Engine, subscription: &Subscription, explain: bool) -> SubscriptionView {
     let spec = &subscription.spec;
-    let decision = subscription.decision.as_ref();
-    let offered = decision.and_then(|decision| decision.offered.as_ref());
+    let plan = subscription.plan.as_ref();
+    let offered = plan.and_then(|plan| plan.offered.as_ref());
     let wanted = subscription.wanted().or(offered);
     let transfer = wanted.and_then(|release| self::transfer(engine, &release.artifact));
     let installed = match &spec.directory {
-        Some(_) => subscription.installed.as_ref().map(|installed| installed.version.to_string()),
+        Some(_) => subscription.running().map(|running| running.version.to_string()),
         None => offered
             .filter(|release| engine.has_artifact(&release.artifact))
             .map(|release| release.id.version.to_string()),
@@ -136,10 +150,10 @@ pub(crate) fn subscription(engine: &Engine, subscription: &Subscription, explain
         directory: spec.directory.as_ref().map(Into::into),
         installed,
         offered: offered.map(|release| release.id.version.to_string()),
-        state: subscription.standing(),
+        state: subscription.displayed_state(),
         reason: reason(engine, subscription),
         progress: transfer.as_ref().map(progress),
-        gates: decision.filter(|_| explain).map(|decision| decision.gates.iter().map(gate).collect()),
+        gates: plan.filter(|_| explain).map(|plan| plan.gates.iter().map(gate).collect()),
     }
 }
 

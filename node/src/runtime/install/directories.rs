@@ -14,8 +14,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 use updraft_protocol::release::Release;
 
+use super::disk_state;
 use super::journal::{self, PersistResult};
-use super::programs;
 use crate::archive::ArchiveError;
 use crate::common::lock::lock;
 use crate::common::tasks::{blocking, spawn, spawn_blocking};
@@ -54,8 +54,6 @@ pub(crate) enum InstallJob {
     /// Wait until the disk worker has written a hold, so that no later step begins before the hold is on disk. A node
     /// that is killed during a rollback must not roll forward again.
     AwaitHold(HoldChange, oneshot::Receiver<PersistResult>),
-    /// Lift the quarantine at an operator's request, so that releases that failed in this directory are retried.
-    LiftQuarantine,
     /// List the directory's contents and collect its garbage.
     Collect(GcJob),
     /// Verify every file of the named release tree at an operator's request, and send back the result.
@@ -194,10 +192,6 @@ impl InstallWorker {
                 }
             }
             InstallJob::Install(effect) => self.install(effect),
-            InstallJob::LiftQuarantine => {
-                let directory = PathBuf::from(&self.directory);
-                self.pending.write(&self.storage, move |storage| storage.state.lift_quarantine(&directory));
-            }
             InstallJob::Verify(release_dir, reply) => {
                 let found = self.install_dir.inspect(&release_dir, true);
                 // The client may have disconnected.
@@ -263,12 +257,15 @@ impl InstallWorker {
                 self.respond(InstallResponse::Activated { transaction, result, output: String::new() });
             }
             // Damage could not be repaired now, and the files may only be unmounted.
-            InstallEffect::Inspect { release_dir } => {
+            InstallEffect::Inspect { release_dir, .. } => {
                 self.respond(InstallResponse::Inspected { release_dir, found: TreeInspection::default() });
             }
             // These effects are harmless, and do not depend on the journal.
             InstallEffect::RunHook { .. } | InstallEffect::Check { .. } | InstallEffect::Discard { .. } => {
                 self.apply(effect);
+            }
+            InstallEffect::Stop { .. } => {
+                self.respond(InstallResponse::Stopped { result: result.map_err(|failure| failure.reason) });
             }
             InstallEffect::Remove { .. } => {
                 let result = result.map(|()| Vec::new()).map_err(|failure| failure.reason);
@@ -311,8 +308,13 @@ impl InstallWorker {
             InstallEffect::Check { transaction, number, check, timeout_ms, context: subject, is_first } => {
                 self.check(transaction, number, check, timeout_ms, subject, is_first);
             }
-            InstallEffect::Inspect { release_dir } => {
-                let found = self.install_dir.inspect(&release_dir, false);
+            InstallEffect::Stop { activation } => {
+                let stop = |activation| self.tasks.block_on(installer::stop(Path::new(&self.directory), activation));
+                self.respond(InstallResponse::Stopped { result: activation.as_ref().map_or(Ok(()), stop) });
+            }
+            InstallEffect::Inspect { release_dir, settings } => {
+                let mut found = self.install_dir.inspect(&release_dir, false);
+                found.disk = Some(disk_state::read(&self.storage.state, Path::new(&self.directory), &settings));
                 self.respond(InstallResponse::Inspected { release_dir, found });
             }
             InstallEffect::Discard { transaction } => self.discard(&transaction),
@@ -349,7 +351,7 @@ impl InstallWorker {
                 accept_changes(dir).await;
             }
             if let (Ok(()), StartMethod::Command(command)) = (&result, activation.starter) {
-                blocking(move || programs::remember(&storage, &root, &command)).await;
+                blocking(move || disk_state::remember_program(&storage.state, &root, &command)).await;
             }
             InstallResponse::Activated { transaction, result, output }
         });

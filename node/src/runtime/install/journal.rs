@@ -1,13 +1,13 @@
-//! Recovers the state of installs after a restart, and writes operators' holds.
+//! Gathers the inputs of the engine's recovery, and writes operators' holds.
 
 use std::path::Path;
 
 use updraft_protocol::names::Product;
 
+use super::disk_state;
 use crate::engine::install::{Holds, Recovered};
 use crate::engine::io::{ActivationSettings, HoldChange, InstalledRelease};
-use crate::installer::launch_record::{LaunchRecord, RECORD_NAME};
-use crate::installer::{self, InstallDir};
+use crate::installer::InstallDir;
 use crate::runtime::startup::open::NodeStorage;
 use crate::store::state::{DirectoryReleases, StateDb, StateError};
 
@@ -23,7 +23,7 @@ pub(crate) fn write_hold(storage: &NodeStorage, hold: &HoldChange) -> Result<(),
     }
 }
 
-/// Recovers a directory's state from the database, the file system and its activation settings.
+/// Reads a directory's rows in the database, and its state on the disk.
 pub(crate) fn recover(
     state: &StateDb,
     directory: &Path,
@@ -35,38 +35,23 @@ pub(crate) fn recover(
     for (version, reason) in state.holds(product)? {
         holds.add(version.as_ref(), &reason);
     }
-    let on_disk = InstallDir::new(directory);
-    let current = on_disk.current();
-    let is_current = |release: &InstalledRelease| current.as_ref() == Some(&release.release_dir);
-    let mut link_target = present(&on_disk, kept).find(is_current);
-    if installed.as_ref().is_some_and(|installed| !on_disk.has_release(&installed.release_dir)) {
-        // This is no manual rollback: the disk is older than the journal, so the installed release is restored.
-        link_target = None;
-    }
-    let is_running =
-        settings.activation.as_ref().is_some_and(|activation| installer::started_this_process(directory, activation));
-    let launch_failure = LaunchRecord::read(&directory.join(RECORD_NAME)).failure;
     Ok(Recovered {
         // An attempt of another product ended with its subscription.
-        journal: state.last_entry(directory)?.filter(|line| line.product == *product),
+        journal: state.last_entry(directory)?.filter(|entry| entry.product == *product),
         installed,
         previous,
-        current,
-        stands: link_target,
+        proven: kept,
         quarantine,
         holds,
-        runs: is_running,
-        launch_failure: launch_failure.map(|failure| (failure.release, failure.reason)),
+        disk: disk_state::read(state, directory, &settings),
+        settings,
         is_assigned: false,
-        trial: settings,
     })
 }
 
 /// Returns the releases that once passed probation in `directory` and are still on disk.
 pub(crate) fn kept_releases(state: &StateDb, directory: &Path) -> Result<Vec<InstalledRelease>, StateError> {
-    Ok(present(&InstallDir::new(directory), state.releases(directory)?.kept).collect())
-}
-
-fn present(on_disk: &InstallDir, kept: Vec<InstalledRelease>) -> impl Iterator<Item = InstalledRelease> {
-    kept.into_iter().filter(move |release| on_disk.has_release(&release.release_dir))
+    let (mut kept, on_disk) = (state.releases(directory)?.kept, InstallDir::new(directory));
+    kept.retain(|release| on_disk.has_release(&release.release_dir));
+    Ok(kept)
 }

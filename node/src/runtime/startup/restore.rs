@@ -219,26 +219,16 @@ mod tests {
     use updraft_protocol::digest::Digest;
 
     use super::*;
-    use crate::engine::io::{AttemptOutcome, EventKind, InstallDirection, InstalledRelease, JournalEntry};
+    use crate::engine::io::{AttemptOutcome, EventKind, InstalledRelease, JournalEntry};
     use crate::runtime::startup::inspect;
     use crate::runtime::startup::open::wall_clock;
 
     /// An attempt to install a release.
     fn attempt(directory: &Path, product: &Product, to: InstalledRelease) -> JournalEntry {
         JournalEntry {
-            directory: directory.display().to_string(),
-            product: product.clone(),
-            state: InstallState::Armed,
-            transaction: "t1".to_owned(),
-            from: None,
             to: Some(to),
             attempts: 1,
-            direction: InstallDirection::Forward,
-            remaining_ms: None,
-            reason: None,
-            last: None,
-            results: Vec::new(),
-            outcome: None,
+            ..JournalEntry::new(directory.display().to_string(), product.clone(), InstallState::Armed, "t1".to_owned())
         }
     }
 

@@ -32,7 +32,6 @@ use crate::runtime::api::http_backend::HttpBackend;
 use crate::runtime::event_loop::EventLoop;
 use crate::runtime::failover::{self, FailoverError, LeaderLease};
 use crate::runtime::install::directories::InstallWorkers;
-use crate::runtime::install::programs::ProgramMonitor;
 use crate::runtime::monitoring::alarms::NextExpiryCheck;
 use crate::runtime::monitoring::events::EventLog;
 use crate::runtime::publishing::ceremony;
@@ -217,7 +216,6 @@ async fn begin(mut config: NodeConfig, is_online: bool) -> Result<RunningNode, S
         write_error,
         notifier: Notifier::start(&config.notify, &config.data_dir, &stop),
         installs,
-        programs: ProgramMonitor::default(),
         results,
         backlog: VecDeque::new(),
         event_loop: event_loop.clone(),

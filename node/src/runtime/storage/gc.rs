@@ -56,7 +56,7 @@ impl GcDirectory {
         let kept = subscription.installed.iter().chain(&subscription.previous);
         let name = subscription.spec.directory.clone()?;
         let keep = kept.map(|installed| installed.release_dir.clone()).collect();
-        Some(Self { name, product: subscription.spec.product.clone(), keep, target: subscription.pursued() })
+        Some(Self { name, product: subscription.spec.product.clone(), keep, target: subscription.target_artifact() })
     }
 }
 

@@ -136,11 +136,6 @@ impl StateDb {
         })
     }
 
-    /// Clears the quarantine of `directory`, so that releases that failed in it can be installed again.
-    pub(crate) fn lift_quarantine(&self, directory: &Path) -> Result<(), StateError> {
-        self.update_fact(&key(RELEASES, directory)?, |releases: &mut DirectoryReleases| releases.quarantine.clear())
-    }
-
     /// Records that a product is installed in `directory` because it is assigned to this machine.
     pub(crate) fn put_assigned(&self, directory: &Path, product: &Product) -> Result<(), StateError> {
         self.put_fact(&key(ASSIGNED, directory)?, product)

@@ -1,5 +1,3 @@
-use std::collections::BTreeMap;
-
 use super::history::MAX_HISTORY_ROWS;
 use super::peers::MAX_KNOWN_PEERS;
 use super::*;
@@ -43,19 +41,10 @@ fn release(patch: u64) -> InstalledRelease {
 
 fn line(state: InstallState) -> JournalEntry {
     JournalEntry {
-        directory: DIRECTORY.to_owned(),
-        product: product("editor"),
-        state,
-        transaction: "t1".to_owned(),
-        from: None,
         to: Some(release(2)),
         attempts: 1,
-        direction: InstallDirection::Forward,
-        remaining_ms: None,
         reason: Some("no room".to_owned()),
-        last: None,
-        results: Vec::new(),
-        outcome: None,
+        ..JournalEntry::new(DIRECTORY.to_owned(), product("editor"), state, "t1".to_owned())
     }
 }
 
@@ -218,7 +207,7 @@ fn the_end_of_an_install_is_written_whole_or_not_at_all() {
 }
 
 #[test]
-fn every_release_that_was_committed_can_be_named_again_and_a_quarantine_lasts_until_lifted() {
+fn every_release_that_was_committed_can_be_named_again_and_a_quarantine_lasts_until_an_install() {
     let (_directory, database) = database();
     let at = Path::new(DIRECTORY);
     for (patch, seconds) in [(2, 20), (3, 30), (2, 40), (4, 50)] {
@@ -228,8 +217,6 @@ fn every_release_that_was_committed_can_be_named_again_and_a_quarantine_lasts_un
     assert_eq!(releases.kept, [release(4), release(2), release(3)]);
     assert_eq!(releases.quarantine, [(release(7).artifact, "ill 4".to_owned())].into());
     assert_eq!(database.releases(Path::new("/srv/other")).expect("read"), DirectoryReleases::default());
-    database.lift_quarantine(at).expect("lifted");
-    assert_eq!(database.releases(at).expect("read"), DirectoryReleases { quarantine: BTreeMap::new(), ..releases });
     write(&database, &installed(4), 60).expect("committed");
     let mut back = installed(7);
     if let Some(outcome) = &mut back.outcome {

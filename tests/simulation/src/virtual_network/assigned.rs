@@ -1,6 +1,6 @@
 //! Machines that install what the seed assigns to them.
 
-use updraft_engine::install::{Builds, Recovered, SubscriptionSpec};
+use updraft_engine::install::{Builds, SubscriptionSpec};
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::node_status::Labels;
 
@@ -20,7 +20,9 @@ impl VirtualNetwork {
     pub(super) fn subscribe(&mut self, index: usize, product: &Product, channel: Channel) {
         let directory = Some(format!("/virtual/{index}/{product}"));
         let spec = SubscriptionSpec { product: product.clone(), channel, directory, builds: Builds::Own };
-        let recovered = Recovered { is_assigned: true, ..Recovered::default() };
+        let stored = &mut self.nodes[index].stored;
+        stored.installs.entry(spec.directory.clone().unwrap_or_default()).or_default().is_assigned = true;
+        let recovered = stored.recover(&spec);
         let now = self.now();
         let effects = self.nodes[index].engine.on_subscribed(product, Ok((spec, recovered)), now);
         self.apply_effects(index, effects);

@@ -3,8 +3,8 @@
 use semver::Version;
 use updraft_engine::install::{Recovered, Subscription, SubscriptionSpec};
 use updraft_engine::io::{
-    ActivationSettings, AttemptOutcome, HealthPolicy, HealthProbe, HoldChange, Input, InstallEffect, InstallResponse,
-    JournalEntry, LiveSettings, TreeInspection,
+    Activation, ActivationSettings, AttemptOutcome, HealthPolicy, HealthProbe, HoldChange, Input, InstallEffect,
+    InstallResponse, JournalEntry, LiveSettings, StartMethod, TreeInspection,
 };
 use updraft_protocol::node_status::Labels;
 
@@ -41,6 +41,7 @@ impl StoredState {
         if let Some(AttemptOutcome { installed, quarantine, .. }) = &line.outcome {
             if let Some((installed, previous)) = installed {
                 (install.installed, install.previous) = (Some(installed.clone()), previous.clone());
+                install.proven.push(installed.clone());
             }
             install.quarantine.extend(quarantine.clone());
         }
@@ -56,13 +57,10 @@ impl StoredState {
         };
     }
 
-    /// The install state that a node recovers when it starts.
+    /// The inputs of a node's recovery when it starts.
     pub(super) fn recover(&self, spec: &SubscriptionSpec) -> Recovered {
         let install = spec.directory.as_ref().and_then(|directory| self.installs.get(directory)).cloned();
-        let install = install.unwrap_or_default();
-        let mut known = install.installed.iter().chain(&install.previous);
-        let stands = known.find(|release| Some(&release.release_dir) == install.current.as_ref()).cloned();
-        Recovered { stands, trial: self.activation.clone(), ..install }
+        Recovered { settings: self.activation.clone(), ..install.unwrap_or_default() }
     }
 }
 
@@ -78,6 +76,17 @@ impl VirtualNetwork {
         );
         self.relabel(index, labels);
         index
+    }
+
+    /// Makes a node start and check the products that it subscribes to from now on.
+    pub fn use_probation(&mut self, index: usize) {
+        let activation = Some(Activation { starter: StartMethod::Unit("app.service".to_owned()), timeout_ms: 1_000 });
+        self.nodes[index].stored.activation = ActivationSettings { activation, ..with_probation() };
+    }
+
+    /// The products that a node has started and not stopped since, by their directories.
+    pub fn running_programs(&self, index: usize) -> Vec<&str> {
+        self.nodes[index].stored.programs.iter().filter_map(|directory| directory.rsplit('/').next()).collect()
     }
 
     /// The operator of a machine gives it other labels.
@@ -105,7 +114,7 @@ impl VirtualNetwork {
 
     /// The version that the link `current` points at on a node's disk, whatever its engine believes.
     pub fn version_on_disk(&self, index: usize) -> Option<Version> {
-        self.nodes[index].stored.installs.values().find_map(|install| install.current.as_deref()).map(version_of)
+        self.nodes[index].stored.installs.values().find_map(|install| install.disk.current.as_deref()).map(version_of)
     }
 
     pub(super) fn install(&mut self, index: usize, directory: String, effect: InstallEffect) {
@@ -119,10 +128,13 @@ impl VirtualNetwork {
                 InstallResponse::HookEnded { transaction, result: Ok(()), output }
             }
             InstallEffect::Switch { transaction, release_dir, .. } => {
-                kept.installs.entry(directory.clone()).or_default().current = Some(release_dir);
+                let disk = &mut kept.installs.entry(directory.clone()).or_default().disk;
+                disk.trees.insert(release_dir.clone());
+                disk.current = Some(release_dir);
                 InstallResponse::Switched { transaction, result: Ok(()) }
             }
             InstallEffect::Activate { transaction, .. } => {
+                kept.programs.insert(directory.clone());
                 InstallResponse::Activated { transaction, result: Ok(()), output }
             }
             InstallEffect::Check { transaction, number, context: subject, .. } => {
@@ -133,13 +145,19 @@ impl VirtualNetwork {
                 InstallResponse::Removed { result: Err("a process uses it".to_owned()) }
             }
             InstallEffect::Remove { .. } => {
+                kept.programs.remove(&directory);
                 kept.installs.remove(&directory);
                 InstallResponse::Removed { result: Ok(Vec::new()) }
             }
-            InstallEffect::Inspect { release_dir } if self.runtime.is_some() => {
-                InstallResponse::Inspected { release_dir, found: TreeInspection::default() }
+            InstallEffect::Stop { .. } => {
+                kept.programs.remove(&directory);
+                InstallResponse::Stopped { result: Ok(()) }
             }
-            InstallEffect::Inspect { .. } | InstallEffect::Discard { .. } | InstallEffect::Collect { .. } => return,
+            InstallEffect::Inspect { release_dir, .. } => {
+                let disk = kept.installs.get(&directory).map(|install| install.disk.clone());
+                InstallResponse::Inspected { release_dir, found: TreeInspection { disk, ..TreeInspection::default() } }
+            }
+            InstallEffect::Discard { .. } | InstallEffect::Collect { .. } => return,
         };
         self.soon(index, Input::Install { directory, response: answer });
     }

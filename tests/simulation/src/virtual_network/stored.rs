@@ -33,6 +33,8 @@ pub(super) struct StoredState {
     pub(super) installs: BTreeMap<String, Recovered>,
     /// The configured activation and health check.
     pub(super) activation: ActivationSettings,
+    /// The install directories whose programs run.
+    pub(super) programs: BTreeSet<String>,
     /// Versions that fail their health check on this node.
     pub(super) unhealthy: BTreeSet<Version>,
     /// A process uses the releases, so that no product can be removed.
@@ -103,7 +105,7 @@ impl VirtualNetwork {
         let config = EngineConfig { random_seed, ..node.start.config.clone() };
         let artifacts = node.artifacts.values().map(|store| (store.manifest.clone(), Some(store.have.clone())));
         let stored = StoredState { artifacts: artifacts.collect(), ..node.stored.clone() };
-        let subscriptions = node.start.subscriptions.clone();
+        let subscriptions = node.engine.subscriptions().iter().map(|subscription| subscription.spec.clone()).collect();
         self.replace(index, EngineStart { config, stored, subscriptions, at: self.now() }, false);
     }
 

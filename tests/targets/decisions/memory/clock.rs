@@ -1,7 +1,7 @@
 //! Clocks that are wrong, and metadata that expires.
 
 use updraft_engine::SigningReadiness;
-use updraft_engine::install::gates::{GateName, Verdict};
+use updraft_engine::install::plan::{GateName, PlanVerdict};
 use updraft_engine::io::{Effect, EventKind, Input, OperatorCommand, SwarmEffect};
 use updraft_engine::metadata::clock::{ClockState, MAX_AHEAD_S};
 use updraft_protocol::meta::MetaFile;
@@ -13,7 +13,7 @@ use super::{EngineFixture, at, publisher, release, version};
 
 fn gate(machine: &EngineFixture, name: GateName) -> (bool, String) {
     let gate = machine.decision().gates.iter().find(|gate| gate.name == name).expect("the gate was asked");
-    (gate.open, gate.reason.clone())
+    (gate.open, gate.reason.to_string())
 }
 
 #[test]
@@ -33,7 +33,7 @@ fn a_clock_that_jumps_back_stops_installs_until_it_is_corrected_and_emits_one_ev
     machine.tick_at(at(10));
     assert!(gate(&machine, GateName::Clock).0);
     assert_eq!(machine.event_count(EventKind::ClockTrusted), 1);
-    assert_eq!(machine.decision().verdict, Verdict::Install);
+    assert_eq!(machine.decision().verdict, PlanVerdict::Install);
 }
 
 #[test]
@@ -45,7 +45,7 @@ fn a_node_with_a_reset_clock_goes_on_taking_metadata() {
     assert_eq!(machine.engine.clock(machine.now), ClockState::BeforeBuild);
     assert!(!gate(&machine, GateName::Clock).0);
     machine.tick_at(at(5));
-    assert_eq!(machine.decision().verdict, Verdict::Install);
+    assert_eq!(machine.decision().verdict, PlanVerdict::Install);
 }
 
 #[test]
@@ -59,7 +59,7 @@ fn a_wrong_clock_stops_installs_and_not_downloads() {
     let manifest = release("1.0.0", "first").manifest.sha256;
     let asked = |e: &SwarmEffect| matches!(e, SwarmEffect::RequestMeta { request, .. } if request.file == MetaFile::Manifest { sha256: manifest });
     assert!(machine.sent(asked) > 0, "{:?}", machine.effects);
-    assert_eq!(machine.decision().verdict, Verdict::Blocked);
+    assert_eq!(machine.decision().verdict, PlanVerdict::Blocked);
 }
 
 #[test]
@@ -70,13 +70,13 @@ fn a_head_from_the_far_future_stops_the_fleet_only_while_it_is_the_newest() {
     assert!(!gate(&machine, GateName::Clock).0);
     machine.restart();
     machine.take(forge.sign(at(10)));
-    assert_eq!(machine.decision().verdict, Verdict::Install);
+    assert_eq!(machine.decision().verdict, PlanVerdict::Install);
     // The signing time is as far ahead as is remembered, so the block ends after a day.
     machine.take(forge.sign_as_of(at(20), at(20 + MAX_AHEAD_S)));
     assert!(!gate(&machine, GateName::Clock).0);
     machine.take(forge.sign(at(30)));
     machine.tick_at(at(20 + MAX_AHEAD_S));
-    assert_eq!(machine.decision().verdict, Verdict::Install);
+    assert_eq!(machine.decision().verdict, PlanVerdict::Install);
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn expiry_emits_one_event_and_stops_installs_but_takes_nothing_away() {
     machine.take(forge.sign(now));
     machine.tick_at(now);
     assert_eq!(machine.event_count(EventKind::MetadataFresh), 1);
-    assert_eq!(machine.decision().verdict, Verdict::Install);
+    assert_eq!(machine.decision().verdict, PlanVerdict::Install);
 }
 
 #[test]

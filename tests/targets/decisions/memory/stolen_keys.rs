@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 use semver::Version;
-use updraft_engine::install::gates::{Decision, Facts, Verdict, plan};
+use updraft_engine::install::plan::{Plan, PlanInput, PlanVerdict, plan};
 use updraft_engine::metadata::catalog::CatalogView;
 use updraft_protocol::names::{Channel, Platform};
 use updraft_protocol::node_status::Labels;
@@ -49,27 +49,16 @@ prop_compose! {
     }
 }
 
-fn decide(view: &CatalogView, policy: &ChannelPolicy, channel: &Channel, installed: Option<&Version>) -> Decision {
+fn decide(view: &CatalogView, policy: &ChannelPolicy, channel: &Channel, installed: Option<&Version>) -> Plan {
     let mut view = view.clone();
     // As it would arrive: signed, fetched and parsed.
     let Ok(policy) = ChannelPolicy::parse(&policy.encode()) else { panic!("a thief signs what parses") };
     view.channels.insert((app(), channel.clone()), policy.into());
     let (product, platform) = (app(), Platform::any());
-    let facts = Facts {
-        product: &product,
-        channel,
-        platform: &platform,
-        installed,
-        node_id: Some(b"node"),
-        labels: &Labels::new(),
-        quarantine: None,
-        skip_rollout: None,
-        holds: None,
-        put_off: Vec::new(),
-        window: None,
-        asked: None,
-    };
-    plan(&view, &facts, at(5))
+    let labels = Labels::new();
+    let input =
+        PlanInput { installed, node_id: Some(b"node"), ..PlanInput::new(&product, channel, &platform, &labels) };
+    plan(Some(&view), &input, at(5))
 }
 
 proptest! {
@@ -87,7 +76,7 @@ proptest! {
         }
         let channel: Channel = if is_beta { "beta" } else { "stable" }.parse().expect("a name");
         let decision = decide(&view, &policy, &channel, installed.as_ref());
-        if decision.verdict != Verdict::Install {
+        if decision.verdict != PlanVerdict::Install {
             return Ok(());
         }
         let release = decision.offered.expect("an install is of something");
@@ -110,8 +99,8 @@ proptest! {
         let mut with = policy.clone();
         with.yanked.insert(yanked);
         let after = decide(&view, &with, &Channel::stable(), installed.as_ref());
-        if after.verdict == Verdict::Install {
-            prop_assert_eq!(before.verdict, Verdict::Install);
+        if after.verdict == PlanVerdict::Install {
+            prop_assert_eq!(before.verdict, PlanVerdict::Install);
             prop_assert_eq!(before.offered, after.offered);
         }
     }

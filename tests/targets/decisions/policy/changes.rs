@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 use semver::Version;
-use updraft_engine::install::gates::Verdict;
+use updraft_engine::install::plan::PlanVerdict;
 use updraft_engine::publish::policy::{Change, Setting, Settings, apply};
 use updraft_engine::publish::push_rule::check_version;
 use updraft_engine::publish::retire::retirable;
@@ -53,8 +53,8 @@ fn a_channel_moves_back_only_on_explicit_request() {
     let allowed = Settings { allow_downgrade: Some(Setting::To(version("1.0.0"))), ..to_release("1.0.0") };
     let done = changed(pointing_to("1.2.0"), &set(allowed)).expect("granted");
     let view = view(done.policy);
-    let decision = decide(&view, &NodeFacts { installed: Some("1.2.0"), ..NodeFacts::default() }, at(6));
-    assert_eq!((decision.verdict, offered(&decision).as_deref()), (Verdict::Install, Some("1.0.0")));
+    let decision = decide(&view, &TestMachine { installed: Some("1.2.0"), ..TestMachine::default() }, at(6));
+    assert_eq!((decision.verdict, offered(&decision).as_deref()), (PlanVerdict::Install, Some("1.0.0")));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use updraft_engine::install::gates::Verdict;
+use updraft_engine::install::plan::PlanVerdict;
 use updraft_engine::publish::policy::{Change, Setting, Settings, apply};
 use updraft_engine::publish::push_rule::check_version;
 use updraft_protocol::names::{Channel, ReleaseId};
@@ -77,9 +77,9 @@ fn with_plan(text: &str) -> Settings {
 }
 
 /// A machine of the lab.
-fn in_lab() -> NodeFacts<'static> {
+fn in_lab() -> TestMachine<'static> {
     let label = |text: &str| text.parse().expect("a label");
-    NodeFacts { labels: Labels::from([(label("ring"), label("lab"))]), ..NodeFacts::default() }
+    TestMachine { labels: Labels::from([(label("ring"), label("lab"))]), ..TestMachine::default() }
 }
 
 #[test]
@@ -87,12 +87,12 @@ fn every_release_follows_the_plan_of_the_channel_unless_it_has_stages_of_its_own
     let mut seed = ChannelSeed::new();
     seed.set(with_plan("ring=lab@now,100@+1d"), 0);
     seed.offer("1.1.0", None, 5);
-    assert_eq!(decide(&seed.0, &in_lab(), at(5)).verdict, Verdict::Install);
-    let waiting = decide(&seed.0, &NodeFacts::default(), at(5));
+    assert_eq!(decide(&seed.0, &in_lab(), at(5)).verdict, PlanVerdict::Install);
+    let waiting = decide(&seed.0, &TestMachine::default(), at(5));
     assert_eq!(gate(&waiting, GateName::Rollout).opens_at, Some(at(5).plus_days(1)));
 
     seed.offer("1.2.0", Some("100@now"), 10);
-    assert_eq!(decide(&seed.0, &NodeFacts::default(), at(10)).verdict, Verdict::Install);
+    assert_eq!(decide(&seed.0, &TestMachine::default(), at(10)).verdict, PlanVerdict::Install);
     let fixed = with_plan("10@now,100@2027-12-01T08:00:00Z");
     is_refused(seed.change(&Change::Set(fixed), 10), "a plan is for every later release");
     seed.set(Settings { plan: Some(Setting::Off), ..Settings::default() }, 10);
@@ -104,18 +104,21 @@ fn a_pause_stops_the_clock_of_the_stages() {
     let mut seed = ChannelSeed::new();
     seed.offer("1.1.0", Some("ring=lab@now,100@+2h"), 0);
     seed.pause(HOUR_S);
-    let gates = decide(&seed.0, &NodeFacts::default(), at(20 * HOUR_S));
+    let gates = decide(&seed.0, &TestMachine::default(), at(20 * HOUR_S));
     let rollout = gate(&gates, GateName::Rollout);
     assert!(!rollout.open && rollout.opens_at.is_none(), "nobody knows when the pause ends: {rollout:?}");
-    assert!(!rollout.reason.contains("no stage reaches"), "{}", rollout.reason);
+    assert!(!rollout.reason.to_string().contains("no stage reaches"), "{}", rollout.reason);
     let resumed = seed.resume(20 * HOUR_S);
     let next = at(21 * HOUR_S);
     assert_eq!(
         resumed.changes,
         ["resumed".to_owned(), format!("1.1.0 goes to machines with ring=lab now, all machines from {next}")]
     );
-    assert_eq!(gate(&decide(&seed.0, &NodeFacts::default(), at(20 * HOUR_S)), GateName::Rollout).opens_at, Some(next));
-    assert_eq!(decide(&seed.0, &NodeFacts::default(), next).verdict, Verdict::Install);
+    assert_eq!(
+        gate(&decide(&seed.0, &TestMachine::default(), at(20 * HOUR_S)), GateName::Rollout).opens_at,
+        Some(next)
+    );
+    assert_eq!(decide(&seed.0, &TestMachine::default(), next).verdict, PlanVerdict::Install);
 }
 
 #[test]
@@ -129,7 +132,7 @@ fn a_release_that_comes_during_a_pause_begins_when_it_ends() {
         seed.offer("1.1.0", None, 30 * HOUR_S);
         seed.set(Settings { rollout: rollout.parse().ok(), ..Settings::default() }, 40 * HOUR_S);
         seed.resume(50 * HOUR_S);
-        let waiting = decide(&seed.0, &NodeFacts::default(), at(50 * HOUR_S));
+        let waiting = decide(&seed.0, &TestMachine::default(), at(50 * HOUR_S));
         assert_eq!(gate(&waiting, GateName::Rollout).opens_at, Some(opens_at), "{rollout}");
     }
 }
@@ -148,8 +151,8 @@ fn a_rollback_takes_all_machines_to_the_last_good_release_at_once() {
     let (windows, _) = closed_windows();
     for installed in [Some("1.2.0"), Some("1.1.0"), None] {
         let decision =
-            decide(&seed.0, &NodeFacts { installed, windows: windows.clone(), ..NodeFacts::default() }, at(50));
-        assert_eq!((decision.verdict, offered(&decision).as_deref()), (Verdict::Install, Some("1.0.0")));
+            decide(&seed.0, &TestMachine { installed, windows: windows.clone(), ..TestMachine::default() }, at(50));
+        assert_eq!((decision.verdict, offered(&decision).as_deref()), (PlanVerdict::Install, Some("1.0.0")));
     }
     let again = seed.roll_back(None, 60).expect_err("it does not go farther back by itself");
     assert!(matches!(&again, CommandRefusal::NothingToDo(text) if text.contains("--to")), "{again}");
@@ -176,8 +179,8 @@ fn a_rollback_never_ends_a_halt_or_widens_a_rollout_and_asks_about_an_unproven_r
     }
 
     assert!(seed.roll_back(Some("1.1.0"), 30).expect("granted").needs_confirmation);
-    let gets = |node| offered(&decide(&seed.0, &NodeFacts { installed: Some("1.2.0"), ..node }, at(30)));
-    assert_eq!([gets(in_lab()), gets(NodeFacts::default())], [Some("1.1.0".to_owned()), Some("1.0.0".to_owned())]);
+    let gets = |node| offered(&decide(&seed.0, &TestMachine { installed: Some("1.2.0"), ..node }, at(30)));
+    assert_eq!([gets(in_lab()), gets(TestMachine::default())], [Some("1.1.0".to_owned()), Some("1.0.0".to_owned())]);
 }
 
 #[test]
@@ -202,7 +205,7 @@ fn the_end_of_a_pause_forgives_no_failure_and_a_fix_needs_no_resume() {
     assert!(seed.resume(30).policy.is_halted(&version("1.1.0")));
     assert!(seed.change(&Change::Advance { version: None }, 30).is_err());
     seed.offer("1.2.0", None, 40);
-    assert_eq!(decide(&seed.0, &NodeFacts::default(), at(40)).verdict, Verdict::Install);
+    assert_eq!(decide(&seed.0, &TestMachine::default(), at(40)).verdict, PlanVerdict::Install);
     let older = Some(version("1.1.0"));
     let resumed = seed.change(&Change::Resume { version: older.clone() }, 50).expect("granted").policy;
     assert_eq!((&resumed.offers[1].halt_reason, resumed.offers[1].resumed_at), (&None, Some(at(50))));
@@ -226,8 +229,9 @@ fn the_list_keeps_a_good_release_for_each_platform() {
 #[test]
 fn a_machine_that_was_off_rolls_back_while_it_waits_for_the_next_release() {
     let gets = |seed: &ChannelSeed, installed, second| {
-        let decision = decide(&seed.0, &NodeFacts { installed: Some(installed), ..NodeFacts::default() }, at(second));
-        offered(&decision).filter(|_| decision.verdict == Verdict::Install)
+        let decision =
+            decide(&seed.0, &TestMachine { installed: Some(installed), ..TestMachine::default() }, at(second));
+        offered(&decision).filter(|_| decision.verdict == PlanVerdict::Install)
     };
     let mut seed = ChannelSeed::new();
     seed.offer("1.1.0", None, 10);
@@ -259,7 +263,7 @@ fn a_machine_that_is_older_than_the_last_good_release_waits_for_its_window() {
     seed.roll_back(None, 30).expect("granted");
     let (windows, _) = closed_windows();
     let closed = |installed| {
-        let node = NodeFacts { installed: Some(installed), windows: windows.clone(), ..NodeFacts::default() };
+        let node = TestMachine { installed: Some(installed), windows: windows.clone(), ..TestMachine::default() };
         decide(&seed.0, &node, at(30)).blocked_by().map(|gate| gate.name)
     };
     assert_eq!((closed("1.2.0"), closed("1.0.0")), (None, Some(GateName::Window)));
@@ -270,13 +274,13 @@ fn a_new_machine_begins_with_the_last_good_release_until_the_rollout_reaches_it(
     let mut seed = ChannelSeed::new();
     seed.offer("1.1.0", Some("ring=lab@now,100@+2h"), 0);
     for (node, hour, expected) in
-        [(NodeFacts::default(), 0, "1.0.0"), (in_lab(), 0, "1.1.0"), (NodeFacts::default(), 2, "1.1.0")]
+        [(TestMachine::default(), 0, "1.0.0"), (in_lab(), 0, "1.1.0"), (TestMachine::default(), 2, "1.1.0")]
     {
-        let decision = decide(&seed.0, &NodeFacts { installed: None, ..node }, at(hour * HOUR_S));
-        assert_eq!((decision.verdict, offered(&decision).as_deref()), (Verdict::Install, Some(expected)));
+        let decision = decide(&seed.0, &TestMachine { installed: None, ..node }, at(hour * HOUR_S));
+        assert_eq!((decision.verdict, offered(&decision).as_deref()), (PlanVerdict::Install, Some(expected)));
     }
     seed.0.floors.insert(app(), version("1.1.0"));
-    let waiting = decide(&seed.0, &NodeFacts { installed: None, ..NodeFacts::default() }, at(0));
+    let waiting = decide(&seed.0, &TestMachine { installed: None, ..TestMachine::default() }, at(0));
     assert_eq!(waiting.blocked_by().map(|gate| gate.name), Some(GateName::Rollout), "the other one is not safe");
 }
 

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use updraft_engine::install::Recovered;
 use updraft_engine::io::{
-    ActivationSettings, DeviceInput, DeviceKey, DeviceReport, Effect, EventKind, HealthPolicy, HealthProbe, Input,
-    InstallDirection, InstallEffect, InstallResponse, InstallState, InstalledRelease, JournalEntry, LiveSettings, Now,
-    OperatorCommand, SavedState, StoreEffect, SwarmEffect, SwarmInput,
+    ActivationSettings, DeviceInput, DeviceKey, DeviceReport, DiskState, Effect, EventKind, HealthPolicy, HealthProbe,
+    Input, InstallEffect, InstallResponse, InstallState, InstalledRelease, JournalEntry, LiveSettings, Now,
+    OperatorCommand, RollbackOptions, SavedState, StoreEffect, SwarmEffect, SwarmInput,
 };
 use updraft_engine::{Engine, EngineConfig};
 use updraft_protocol::bitmap::Bitmap;
@@ -69,26 +69,18 @@ fn on_probation(attempts: u32) -> Recovered {
         probation_ms: 10_000,
     };
     let journal = JournalEntry {
-        directory: "/virtual".to_owned(),
-        product: app(),
-        state: InstallState::Probation,
-        transaction: "t1".to_owned(),
         from: Some(installed("1.0.0")),
         to: Some(installed("1.1.0")),
         attempts,
-        direction: InstallDirection::Forward,
         remaining_ms: Some(5_000),
-        reason: None,
-        last: None,
-        results: Vec::new(),
-        outcome: None,
+        ..JournalEntry::new("/virtual".to_owned(), app(), InstallState::Probation, "t1".to_owned())
     };
     Recovered {
         journal: Some(journal),
         installed: Some(installed("1.0.0")),
         previous: Some(installed("0.9.0")),
-        current: Some("1.1.0-x".to_owned()),
-        trial: ActivationSettings { health: Some(health), ..ActivationSettings::default() },
+        disk: DiskState { current: Some("1.1.0-x".to_owned()), ..DiskState::default() },
+        settings: ActivationSettings { health: Some(health), ..ActivationSettings::default() },
         ..Recovered::default()
     }
 }
@@ -430,7 +422,12 @@ fn a_machine_that_is_still_rolling_back_knows_that_the_release_failed() {
 #[test]
 fn a_probation_that_an_operator_ends_is_reported() {
     let (mut node, _) = ReportingMachine::recovered(false, on_probation(1));
-    let back = OperatorCommand::RollBack { product: app(), to: None, hold: true, kept: BTreeMap::new(), request_id: 1 };
+    let back = OperatorCommand::RollBack {
+        product: app(),
+        options: RollbackOptions { hold: true, ..RollbackOptions::default() },
+        kept: BTreeMap::new(),
+        request_id: 1,
+    };
     let mut effects = node.engine.handle(Input::Operator(back), node.now);
     assert_eq!(reports(&effects), [], "nothing has ended yet, and a person's word is no verdict");
     effects.extend(node.engine.handle(switched(&effects), node.now));

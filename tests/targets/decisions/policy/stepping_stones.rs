@@ -6,12 +6,10 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 use semver::Version;
-use updraft_engine::fleet::halt::CountedBuilds;
-use updraft_engine::install::gates::{GateName, Verdict};
+use updraft_engine::install::plan::{GateName, PlanVerdict};
 use updraft_engine::publish::retire::retirable;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::names::Channel;
-use updraft_protocol::rollout::{ChannelPolicy, PercentStage, Rollout};
 
 use super::*;
 
@@ -28,9 +26,9 @@ fn a_node_that_is_too_old_steps_to_the_newest_release_that_leads_on() {
     let mut installed = "1.0.0".to_owned();
     let mut path = Vec::new();
     while installed != "3.0.0" {
-        let decision = decide(&view, &NodeFacts { installed: Some(&installed), ..NodeFacts::default() }, at(5));
-        assert_eq!(decision.verdict, Verdict::Install, "{decision:#?}");
-        let reason = &gate(&decision, GateName::MinFrom).reason;
+        let decision = decide(&view, &TestMachine { installed: Some(&installed), ..TestMachine::default() }, at(5));
+        assert_eq!(decision.verdict, PlanVerdict::Install, "{decision:#?}");
+        let reason = gate(&decision, GateName::MinFrom).reason.to_string();
         installed = offered(&decision).expect("offered");
         assert!(installed == "3.0.0" || reason.contains(&format!("{installed} comes first")), "{reason}");
         path.push(installed.clone());
@@ -41,9 +39,9 @@ fn a_node_that_is_too_old_steps_to_the_newest_release_that_leads_on() {
 #[test]
 fn where_nothing_leads_there_the_gate_says_so() {
     let releases = vec![release("1.5.0", Some("1.2.0"), &["stable"]), release("3.0.0", Some("2.0.0"), &["stable"])];
-    let decision = decide(&view_of(releases, pointing_to("3.0.0")), &NodeFacts::default(), at(5));
-    assert_eq!((decision.verdict, offered(&decision).as_deref()), (Verdict::Blocked, Some("3.0.0")));
-    assert!(gate(&decision, GateName::MinFrom).reason.contains("nothing here leads there from 1.0.0"));
+    let decision = decide(&view_of(releases, pointing_to("3.0.0")), &TestMachine::default(), at(5));
+    assert_eq!((decision.verdict, offered(&decision).as_deref()), (PlanVerdict::Blocked, Some("3.0.0")));
+    assert!(gate(&decision, GateName::MinFrom).reason.to_string().contains("nothing here leads there from 1.0.0"));
 }
 
 #[test]
@@ -58,12 +56,16 @@ fn a_stepping_stone_must_be_one_that_the_node_may_have() {
     };
     let policy = ChannelPolicy { yanked: BTreeSet::from([version("1.6.0")]), ..pointing_to("2.0.0") };
     let mut view = view_of(releases(), policy);
-    assert_eq!(offered(&decide(&view, &NodeFacts::default(), at(5))).as_deref(), Some("1.4.0"), "yanked, and for beta");
+    assert_eq!(
+        offered(&decide(&view, &TestMachine::default(), at(5))).as_deref(),
+        Some("1.4.0"),
+        "yanked, and for beta"
+    );
     let quarantine = BTreeMap::from([(Digest::of(b"1.4.0"), "it crashed".to_owned())]);
-    let failed = decide(&view, &NodeFacts { quarantine, ..NodeFacts::default() }, at(5));
-    assert_eq!(failed.verdict, Verdict::Blocked, "what failed here is no way on");
+    let failed = decide(&view, &TestMachine { quarantine, ..TestMachine::default() }, at(5));
+    assert_eq!(failed.verdict, PlanVerdict::Blocked, "what failed here is no way on");
     view.floors.insert(app(), version("1.5.0"));
-    assert_eq!(decide(&view, &NodeFacts::default(), at(5)).verdict, Verdict::Blocked, "below the floor");
+    assert_eq!(decide(&view, &TestMachine::default(), at(5)).verdict, PlanVerdict::Blocked, "below the floor");
 }
 
 #[test]
@@ -74,36 +76,20 @@ fn a_release_yanked_on_another_channel_is_no_stepping_stone() {
         release("2.0.0", Some("1.4.0"), &["stable"]),
     ];
     let mut view = view_of(releases, pointing_to("2.0.0"));
-    assert_eq!(offered(&decide(&view, &NodeFacts::default(), at(5))).as_deref(), Some("1.5.0"));
+    assert_eq!(offered(&decide(&view, &TestMachine::default(), at(5))).as_deref(), Some("1.5.0"));
     let bad = ChannelPolicy { yanked: BTreeSet::from([version("1.5.0")]), ..pointing_to("1.5.0") };
     view.channels.insert((app(), "beta".parse().expect("a name")), Arc::new(bad));
-    assert_eq!(offered(&decide(&view, &NodeFacts::default(), at(5))).as_deref(), Some("1.4.0"));
-}
-
-#[test]
-fn the_upgrade_path_of_a_release_consists_of_the_stepping_stones_on_its_channel() {
-    let followed = (app(), Channel::stable());
-    let releases = vec![
-        release("1.4.0", None, &["stable"]),
-        release("1.5.0", None, &["beta"]),
-        release("2.0.0", Some("1.4.0"), &["stable"]),
-        release("2.1.0", None, &["stable"]),
-    ];
-    let view = view_of(releases, pointing_to("2.0.0"));
-    let digest = |number: &str| Digest::of(number.as_bytes());
-    let builds = CountedBuilds::of(&view, &followed, &version("2.0.0"));
-    assert_eq!(builds.own, BTreeSet::from([digest("2.0.0")]));
-    assert_eq!(builds.intermediate, BTreeMap::from([(digest("1.4.0"), BTreeSet::from([digest("2.0.0")]))]));
-    let straight = CountedBuilds::of(&view, &followed, &version("2.1.0"));
-    assert!(straight.intermediate.is_empty(), "it installs over anything: nobody steps there");
+    assert_eq!(offered(&decide(&view, &TestMachine::default(), at(5))).as_deref(), Some("1.4.0"));
 }
 
 #[test]
 fn no_node_steps_towards_a_release_before_the_rollout_reaches_it() {
     let releases = vec![release("1.5.0", None, &["stable"]), release("2.0.0", Some("1.5.0"), &["stable"])];
-    let rollout = Rollout { start: at(0), stages: vec![PercentStage { percent: 0, at: at(0) }], ..Rollout::full() };
-    let view = view_of(releases, ChannelPolicy { rollout, ..pointing_to("2.0.0") });
-    assert_eq!(decide(&view, &NodeFacts::default(), at(5)).blocked_by().map(|gate| gate.name), Some(GateName::Rollout));
+    let view = view_of(releases, staged("2.0.0", "0@now", at(0)));
+    assert_eq!(
+        decide(&view, &TestMachine::default(), at(5)).blocked_by().map(|gate| gate.name),
+        Some(GateName::Rollout)
+    );
 }
 
 #[test]
@@ -123,12 +109,12 @@ fn old_releases_retire_but_for_what_channels_need() {
     let versions = |paths: Vec<String>| -> Vec<String> {
         paths.iter().filter_map(|path| path.split('/').nth(2)).map(str::to_owned).collect()
     };
-    assert_eq!(versions(retirable(&view, &app(), None, 1, at(5))), ["1.0.0", "1.1.0"], "1.2.0 and 2.0.0 are steps");
-    assert_eq!(versions(retirable(&view, &app(), None, 6, at(5))), ["1.0.0"]);
-    assert!(retirable(&view, &app(), None, 7, at(5)).is_empty());
+    assert_eq!(versions(retirable(&view, &app(), None, 1)), ["1.0.0", "1.1.0"], "1.2.0 and 2.0.0 are steps");
+    assert_eq!(versions(retirable(&view, &app(), None, 6)), ["1.0.0"]);
+    assert!(retirable(&view, &app(), None, 7).is_empty());
     // The release that a channel points to stays until the next publication: nodes are still updating to it.
     let next = release("3.0.0", None, &["beta"]);
-    assert_eq!(versions(retirable(&view, &app(), Some((&next, &beta)), 1, at(5))), ["1.0.0", "1.1.0", "2.2.0"]);
+    assert_eq!(versions(retirable(&view, &app(), Some((&next, &beta)), 1)), ["1.0.0", "1.1.0", "2.2.0"]);
 }
 
 proptest! {
@@ -151,7 +137,7 @@ proptest! {
                 release(&number(*n).to_string(), from.as_deref(), &["stable"])
             })
             .collect();
-        let view = view_of(releases, ChannelPolicy { version: Some(number(target)), ..ChannelPolicy::default() });
+        let view = view_of(releases, repository::offering(number(target)));
         // Everything that can be reached by any steps at all.
         let mut reached = BTreeSet::from([start]);
         for _ in 0..froms.len() {
@@ -164,8 +150,8 @@ proptest! {
         let mut installed = start;
         for _ in 0..=froms.len() {
             let text = number(installed).to_string();
-            let decision = decide(&view, &NodeFacts { installed: Some(&text), ..NodeFacts::default() }, at(5));
-            if decision.verdict != Verdict::Install {
+            let decision = decide(&view, &TestMachine { installed: Some(&text), ..TestMachine::default() }, at(5));
+            if decision.verdict != PlanVerdict::Install {
                 break;
             }
             let next = decision.offered.expect("offered").id.version.minor;
@@ -176,13 +162,13 @@ proptest! {
 
         // Retiring all retirable releases leaves every upgrade path open.
         let mut fewer = view;
-        let gone = retirable(&fewer, &app(), None, 1, at(5));
+        let gone = retirable(&fewer, &app(), None, 1);
         fewer.releases.retain(|release| !gone.contains(&release.path));
         let mut installed = start;
         for _ in 0..=froms.len() {
             let text = number(installed).to_string();
-            let decision = decide(&fewer, &NodeFacts { installed: Some(&text), ..NodeFacts::default() }, at(5));
-            if decision.verdict != Verdict::Install {
+            let decision = decide(&fewer, &TestMachine { installed: Some(&text), ..TestMachine::default() }, at(5));
+            if decision.verdict != PlanVerdict::Install {
                 break;
             }
             installed = decision.offered.expect("offered").id.version.minor;
@@ -193,30 +179,27 @@ proptest! {
     /// A rollout that has reached a node stays open for it; and a stage opens for its share of nodes.
     #[test]
     fn a_rollout_reaches_nodes_once_and_for_all(node in any::<[u8; 8]>(), percent in 0..=100_u8, later in 0..1_000_i64) {
-        let stages = vec![PercentStage { percent, at: at(10) }, PercentStage { percent: 100, at: at(500) }];
-        let view = view(ChannelPolicy { rollout: Rollout { start: at(10), stages, ..Rollout::full() }, ..pointing_to("1.2.0") });
-        let node = NodeFacts { id: &node, ..NodeFacts::default() };
+        let view = view(staged("1.2.0", &format!("{percent}@now,100@+490s"), at(10)));
+        let node = TestMachine { id: &node, ..TestMachine::default() };
         let now = decide(&view, &node, at(20));
         let rollout = gate(&now, GateName::Rollout);
         if rollout.open {
-            prop_assert_eq!(decide(&view, &node, at(20 + later)).verdict, Verdict::Install);
+            prop_assert_eq!(decide(&view, &node, at(20 + later)).verdict, PlanVerdict::Install);
         } else {
             prop_assert_eq!(rollout.opens_at, Some(at(500)), "it knows when it may change");
-            prop_assert!(rollout.reason.contains("100 %"), "it names the stage: {}", rollout.reason);
+            prop_assert!(rollout.reason.to_string().contains("100 %"), "it names the stage: {}", rollout.reason);
         }
-        prop_assert_eq!(decide(&view, &node, at(500)).verdict, Verdict::Install);
+        prop_assert_eq!(decide(&view, &node, at(500)).verdict, PlanVerdict::Install);
     }
 }
 
 #[test]
 fn a_stage_opens_for_its_share_and_for_others_with_every_release() {
     let canaries = |number: &str| -> BTreeSet<u32> {
-        let stages = vec![PercentStage { percent: 10, at: at(0) }];
-        let view =
-            view(ChannelPolicy { rollout: Rollout { start: at(0), stages, ..Rollout::full() }, ..pointing_to(number) });
+        let view = view(staged(number, "10@now", at(0)));
         let is_first = |node: &u32| {
             let id = node.to_be_bytes();
-            decide(&view, &NodeFacts { id: &id, ..NodeFacts::default() }, at(5)).verdict == Verdict::Install
+            decide(&view, &TestMachine { id: &id, ..TestMachine::default() }, at(5)).verdict == PlanVerdict::Install
         };
         (0..2_000).filter(is_first).collect()
     };

@@ -19,7 +19,7 @@ impl Engine {
         if self.patches.is_deferred(&release.artifact, now.mono_ms) && self.is_for_others(&release.artifact) {
             return Vec::new();
         }
-        let mut installed = self.subscriptions.iter().filter_map(Subscription::in_place);
+        let mut installed = self.subscriptions.iter().filter_map(Subscription::installed_artifact);
         let installed = installed.find(|installed| **installed == release.artifact);
         let Some(step) = self.patches.choose(release, installed, view, &self.fetch, now.mono_ms) else {
             return vec![DownloadTarget::from(&**release)];
@@ -66,7 +66,7 @@ impl Engine {
     /// Whether only other nodes still need `artifact`, because its release is already installed on this machine.
     fn is_for_others(&self, artifact: &Digest) -> bool {
         let waits = |subscription: &Subscription| {
-            subscription.state == InstallState::Fetching && subscription.pursued() == Some(*artifact)
+            subscription.state() == InstallState::Fetching && subscription.target_artifact() == Some(*artifact)
         };
         !self.requested.contains(artifact)
             && !self.patches.is_base(artifact)
@@ -78,7 +78,7 @@ impl Engine {
     /// reconciliation downloads the whole artifact instead.
     pub(crate) fn patch_failed(&mut self, file: &Digest, reason: &str) {
         // An earlier failure to patch the tree is the root cause: the artifact is needed only because of it.
-        let cause = self.subscriptions.iter().find_map(|subscription| subscription.why_unpatched(file));
+        let cause = self.subscriptions.iter().find_map(|subscription| subscription.patch_error(file));
         let reason = cause.unwrap_or(reason).to_owned();
         if let Some(PatchStep { from, to, .. }) = self.patches.fail(file, &reason) {
             let text = format!(

@@ -21,7 +21,7 @@ use updraft_protocol::time::UtcTime;
 
 use super::missing::ReleaseSearch;
 use crate::engine::Engine;
-use crate::install::retention::{Keeper, Need, needed};
+use crate::install::retention::{Need, RetentionScope, needed};
 use crate::io::{Effect, EventKind, Now, StoreEffect};
 use crate::metadata::catalog::CatalogView;
 
@@ -155,7 +155,7 @@ impl Engine {
         // An artifact that awaits repair counts as complete, so it keeps its reason to stay.
         let is_whole =
             |artifact: &Digest| self.fetch.is_complete(artifact) || self.retention.damaged.contains_key(artifact);
-        let keeper = Keeper {
+        let scope = RetentionScope {
             is_seed: self.config.is_seed,
             platform: &self.config.platform,
             subscriptions: &self.subscriptions,
@@ -163,7 +163,7 @@ impl Engine {
             cache_limit_bytes: self.config.settings.cache_limit_bytes,
             is_whole: &is_whole,
         };
-        let needed = view.map(|view| needed(view, &keeper));
+        let needed = view.map(|view| needed(view, &scope));
         let need_of = |artifact: &Digest| {
             let Some(needed) = &needed else { return Some(Need::Doubt) };
             let otherwise = [

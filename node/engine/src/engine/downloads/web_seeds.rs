@@ -16,7 +16,6 @@ use updraft_protocol::time::UtcTime;
 use updraft_protocol::transfer::BlockRange;
 
 use crate::engine::Engine;
-use crate::engine::reconcile::seconds_until;
 use crate::io::{EventKind, MetaResult, Now};
 use crate::transfer::web_seeds::id_of;
 
@@ -85,7 +84,7 @@ impl Engine {
     pub fn web_seeds(&self, now: Now) -> Vec<WebSeedView> {
         let view = |seed: &WebSeed| {
             let backs_off = seed.error.is_some() && now.mono_ms < seed.retry_at_ms;
-            let rests_until = backs_off.then(|| now.wall.plus_seconds(seconds_until(seed.retry_at_ms, now.mono_ms)));
+            let rests_until = backs_off.then(|| now.wall_at(seed.retry_at_ms));
             WebSeedView { url: seed.url.clone(), bytes_in: seed.bytes_in, error: seed.error.clone(), rests_until }
         };
         self.web_seeds.values().map(view).collect()

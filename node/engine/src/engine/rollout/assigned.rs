@@ -4,8 +4,9 @@
 //! machine's own settings, which the engine does not know, so it requests them with [`Effect::Subscribe`]. Products
 //! that those settings name themselves are not touched.
 //!
-//! A product that is no longer assigned is stopped and removed. Removal requires metadata that is complete, fresh and
-//! free of contradictions.
+//! A product that is no longer assigned is removed once the planner allows it. A product that another one replaces is
+//! stopped while its successor is on probation, because both may need the same port. It is removed if the successor
+//! passes, and started again otherwise.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,11 +14,11 @@ use semver::Version;
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::node_status::Labels;
 use updraft_protocol::rollout::MachineSelector;
-use updraft_protocol::tuf::{Freshness, RoleName};
 
 use crate::engine::Engine;
+use crate::install::plan::{Assignment, Predecessor};
 use crate::install::{Recovered, Subscription, SubscriptionSpec};
-use crate::io::{Activation, Effect, EventKind, InstallEffect, InstallState, NodeEvent, Now};
+use crate::io::{Activation, Effect, EventKind, InstallEffect, NodeEvent, Now};
 use crate::metadata::catalog::CatalogView;
 use crate::publish::policy::replaced;
 
@@ -44,6 +45,15 @@ struct PendingRemoval {
     retry_ms: Option<u64>,
     /// Reason why the last attempt failed.
     reason: Option<String>,
+}
+
+/// A product, and another one that replaces it (`assign --instead-of`).
+#[derive(Debug)]
+struct Succession {
+    old: Product,
+    new: Product,
+    /// Whether the new product is assigned to this machine.
+    is_wanted: bool,
 }
 
 /// Pending changes of this machine's assigned products: products still to subscribe to, and products still to remove.
@@ -92,7 +102,7 @@ fn replaced_products(
 }
 
 impl Engine {
-    /// Subscribes to the products assigned to this machine, and removes those no longer assigned.
+    /// Subscribes to the products assigned to this machine, and tells each subscription whether it is still wanted.
     pub(crate) fn reconcile_assigned(&mut self, view: &CatalogView, now: Now) {
         if self.config.is_seed || self.is_transient() {
             return;
@@ -101,22 +111,21 @@ impl Engine {
         let is_own =
             |product: &Product| self.subscriptions.iter().any(|s| !s.is_assigned && s.spec.product == *product);
         wanted.retain(|product, _| !is_own(product));
-        self.drop_replaced(view, &mut wanted);
+        let successions = self.successions(view, &wanted);
+        self.drop_replaced(&successions, &mut wanted);
         // A product whose removal failed, and that is assigned again, need not be removed first.
         let has_failed = |removal: &PendingRemoval| removal.reason.is_some() && removal.retry_ms.is_some();
         self.assigned.removals.retain(|_, removal| !(has_failed(removal) && wanted.contains_key(&removal.product)));
-        self.remove_unassigned(&wanted, now);
+        self.update_assignments(&successions, &wanted);
         self.assigned.pending.retain(|product, _| wanted.contains_key(product));
         for (product, channel) in wanted {
             let followed = self.subscriptions.iter_mut().find(|subscription| subscription.spec.product == product);
             if let Some(subscription) = followed {
                 self.assigned.pending.remove(&product);
-                if !subscription.is_busy() {
-                    subscription.spec.channel = channel;
-                }
+                subscription.spec.channel = channel;
                 continue;
             }
-            if self.assigned.removals.values().any(|removal| removal.product == product) {
+            if self.is_being_removed(&product) {
                 continue;
             }
             let new = PendingAssignment { channel: channel.clone(), retry_ms: now.mono_ms, reason: None };
@@ -156,59 +165,109 @@ impl Engine {
         std::mem::take(&mut self.effects)
     }
 
-    /// Drops from `wanted` the products that another assigned product replaces. An installed product stays until its
-    /// replacement may start, which needs the pre-install hook's approval and this machine's turn in the rolling
-    /// update.
-    fn drop_replaced(&self, view: &CatalogView, wanted: &mut BTreeMap<Product, Channel>) {
+    fn assigned_subscription(&self, product: &Product) -> Option<&Subscription> {
+        self.subscriptions.iter().find(|subscription| subscription.is_assigned && subscription.spec.product == *product)
+    }
+
+    fn is_installed(&self, product: &Product) -> bool {
+        self.assigned_subscription(product).is_some_and(|subscription| subscription.installed.is_some())
+    }
+
+    /// Every pair of an old product and a new one that replaces it, among those that are wanted or still here.
+    fn successions(&self, view: &CatalogView, wanted: &BTreeMap<Product, Channel>) -> Vec<Succession> {
         let followed =
-            |product: &Product| self.subscriptions.iter().find(|s| s.is_assigned && s.spec.product == *product);
-        let is_installed = |product: &Product| followed(product).is_some_and(|s| s.installed.is_some());
-        let may_start = |product: &Product| {
-            is_installed(product) || followed(product).is_some_and(Subscription::may_take_the_place)
-        };
-        let (channels, mut gone) = (wanted.clone(), BTreeSet::new());
-        for next in channels.keys() {
-            let is_obsolete = |old: &Product| may_start(next) || !is_installed(old);
-            gone.extend(
-                replaced(next, |name| replaced_products(view, &channels, name)).into_iter().filter(is_obsolete),
-            );
-        }
-        wanted.retain(|product, _| !gone.contains(product));
+            self.subscriptions.iter().filter(|one| one.is_assigned).map(|one| (&one.spec.product, &one.spec.channel));
+        let leaving = self.assigned.removals.values().map(|removal| (&removal.product, &removal.channel));
+        let channels: BTreeMap<Product, Channel> = leaving
+            .chain(followed)
+            .chain(wanted)
+            .map(|(product, channel)| (product.clone(), channel.clone()))
+            .collect();
+        let pairs = channels.keys().flat_map(|new| {
+            let olds = replaced(new, |name| replaced_products(view, &channels, name));
+            olds.into_iter().map(|old| Succession { old, new: new.clone(), is_wanted: wanted.contains_key(new) })
+        });
+        pairs.collect()
     }
 
-    /// Newly assigned products that must wait, because an old product that they replace has not been removed yet.
-    pub(crate) fn pending_replacements(&self, view: &CatalogView) -> BTreeSet<Product> {
-        let is_present = |old: &Product| {
-            self.subscriptions.iter().any(|s| s.is_assigned && s.spec.product == *old)
-                || self.assigned.removals.values().any(|removal| removal.product == *old)
-        };
-        let followed = || self.subscriptions.iter().filter(|subscription| subscription.is_assigned);
-        let mut channels = assigned(view, &self.config.settings.labels);
-        channels.extend(followed().map(|one| (one.spec.product.clone(), one.spec.channel.clone())));
-        let new = followed().filter(|subscription| subscription.installed.is_none()).map(|one| &one.spec.product);
-        let waits =
-            |new: &&Product| replaced(new, |name| replaced_products(view, &channels, name)).iter().any(is_present);
-        new.filter(waits).cloned().collect()
-    }
-
-    /// Removes the assigned products that are no longer in `wanted`. An install that cannot be aborted finishes first.
-    fn remove_unassigned(&mut self, wanted: &BTreeMap<Product, Channel>, now: Now) {
-        let is_obsolete = |subscription: &Subscription| {
-            let is_idle = !subscription.is_busy() || subscription.state == InstallState::Probation;
-            subscription.is_assigned && !wanted.contains_key(&subscription.spec.product) && is_idle
-        };
-        if self.subscriptions.iter().any(is_obsolete) && self.may_remove(now) {
-            let gone: Vec<Subscription> = self.subscriptions.extract_if(.., |one| is_obsolete(one)).collect();
-            for mut subscription in gone {
-                subscription.abandon();
-                self.effects.extend(subscription.take_effects());
-                let Subscription { spec, installed, trial, .. } = subscription;
-                let SubscriptionSpec { product, channel, directory, .. } = spec;
-                let installed = installed.map(|installed| installed.version);
-                let (activation, retry_ms) = (trial.activation, Some(now.mono_ms));
-                let removal = PendingRemoval { product, channel, installed, activation, retry_ms, reason: None };
-                self.assigned.removals.extend(directory.map(|directory| (directory, removal)));
+    /// Drops from `wanted` the products that a wanted one has replaced, and those that need not be installed first.
+    fn drop_replaced(&self, successions: &[Succession], wanted: &mut BTreeMap<Product, Channel>) {
+        for Succession { old, new, .. } in successions.iter().filter(|succession| succession.is_wanted) {
+            if self.is_installed(new) || !self.is_installed(old) {
+                wanted.remove(old);
             }
+        }
+    }
+
+    /// Sets the assignment and the predecessor of each assigned subscription.
+    fn update_assignments(&mut self, successions: &[Succession], wanted: &BTreeMap<Product, Channel>) {
+        let may_remove = self.catalog_for_removal().is_some_and(|view| view.has_all_channels());
+        for index in 0..self.subscriptions.len() {
+            let subscription = &self.subscriptions[index];
+            if subscription.is_assigned {
+                let assignment = match self.assignment_of(subscription, successions, wanted) {
+                    // Incomplete metadata may hide an assignment.
+                    Assignment::Unassigned if !may_remove => subscription.assignment.clone(),
+                    assignment => assignment,
+                };
+                let predecessor = self.predecessor_of(subscription, successions);
+                (self.subscriptions[index].assignment, self.subscriptions[index].predecessor) =
+                    (assignment, predecessor);
+            }
+        }
+    }
+
+    fn assignment_of(
+        &self,
+        old: &Subscription,
+        successions: &[Succession],
+        wanted: &BTreeMap<Product, Channel>,
+    ) -> Assignment {
+        let mut successors = successions.iter().filter(|succession| succession.old == old.spec.product);
+        let is_replaced =
+            successors.clone().any(|Succession { new, .. }| wanted.contains_key(new) && self.is_installed(new));
+        // An unassigned product keeps running until its successor works, unless this machine refuses the successor.
+        let is_refused = |new: &Product| self.assigned.pending.get(new).is_some_and(|pending| pending.reason.is_some());
+        let awaits_successor = old.installed.is_some()
+            && successors.clone().any(|Succession { new, .. }| wanted.contains_key(new) && !is_refused(new));
+        if is_replaced || !wanted.contains_key(&old.spec.product) && !awaits_successor {
+            return Assignment::Unassigned;
+        }
+        let is_down = old.installed.is_none() || old.is_suspended();
+        let runs = |Succession { new, .. }: &&Succession| {
+            self.assigned_subscription(new).is_some_and(Subscription::is_taking_over)
+                || is_down && (self.is_installed(new) || self.is_being_removed(new))
+        };
+        successors.find(runs).map_or(Assignment::Followed, |succession| Assignment::Superseded(succession.new.clone()))
+    }
+
+    /// The product that must make way for `new`. Of several, the one that holds it back most.
+    fn predecessor_of(&self, new: &Subscription, successions: &[Succession]) -> Option<Predecessor> {
+        let olds =
+            successions.iter().filter(|succession| succession.new == new.spec.product && new.installed.is_none());
+        let present = olds.filter_map(|Succession { old, .. }| {
+            let running = self.assigned_subscription(old).filter(|old| old.running().is_some() || old.is_busy());
+            (running.is_some() || self.is_being_removed(old)).then(|| Predecessor {
+                product: old.clone(),
+                hold: running.and_then(|old| old.holds.everything.clone()),
+                is_stopped: running.is_some_and(Subscription::is_stopped),
+            })
+        });
+        present.max_by_key(|old| (old.hold.is_some(), !old.is_stopped))
+    }
+
+    fn is_being_removed(&self, product: &Product) -> bool {
+        self.assigned.removals.values().any(|removal| removal.product == *product)
+    }
+
+    /// Removes the products whose plans allow it, and retries removals that have failed.
+    pub(crate) fn remove_unassigned(&mut self, now: Now) {
+        for subscription in self.subscriptions.extract_if(.., |subscription| subscription.may_be_removed()) {
+            let installed = subscription.running().map(|running| running.version.clone());
+            let SubscriptionSpec { product, channel, directory, .. } = subscription.spec;
+            let (activation, retry_ms) = (subscription.settings.activation, Some(now.mono_ms));
+            let removal = PendingRemoval { product, channel, installed, activation, retry_ms, reason: None };
+            self.assigned.removals.extend(directory.map(|directory| (directory, removal)));
         }
         for (directory, removal) in &mut self.assigned.removals {
             if removal.retry_ms.take_if(|retry_ms| now.mono_ms >= *retry_ms).is_some() {
@@ -216,17 +275,6 @@ impl Engine {
                 self.effects.push(Effect::Install { directory: directory.clone(), effect });
             }
         }
-    }
-
-    /// Whether unassigned products may be removed now: the metadata is complete, consistent and fresh, the clock is
-    /// trusted, and a maintenance window is open.
-    fn may_remove(&self, now: Now) -> bool {
-        let is_fresh = |view: &CatalogView| {
-            matches!(view.trusted.role_freshness(&RoleName::channels(), now.wall), Freshness::Fresh { .. })
-        };
-        self.catalog_for_removal().is_some_and(|view| view.has_all_channels() && is_fresh(view))
-            && self.clock(now).is_trusted()
-            && self.windows.at(now.wall).open
     }
 
     /// Handles the result of removing a product from `directory`. On success, `result` lists the paths of the files

@@ -10,7 +10,7 @@ use updraft_protocol::units::duration_text;
 use super::fleet::truncated_list;
 use crate::engine::Engine;
 use crate::fleet::machine_status::MAX_UNSEEN_S;
-use crate::install::gates::GateName;
+use crate::install::plan::GateName;
 use crate::io::{EventKind, NodeRecord, Now};
 
 /// Time for which a blocker (a local problem that prevents updates) may persist before it raises an alarm.

@@ -21,7 +21,7 @@ use updraft_protocol::transfer::ControlMessage;
 use crate::engine::Engine;
 use crate::fleet::machine_status::DOWNLOADING;
 use crate::install::Subscription;
-use crate::install::gates::{GateName, Verdict};
+use crate::install::plan::{GateName, PlanVerdict};
 use crate::io::token_bucket::{TokenBucket, TokenRate};
 use crate::io::{Effect, NodeRecord, Now, StoreEffect, SwarmEffect, WallTimer};
 use crate::transfer::wanted::DownloadStage;
@@ -93,8 +93,9 @@ impl Engine {
         let closed: Vec<ClosedGate> =
             installs().filter_map(|install| self.closed_gate(install)).chain(errors).take(MAX_CLOSED_GATES).collect();
         let mut products: BTreeMap<(Product, Channel), ProductRecord> = installs()
-            .map(|Subscription { spec, installed, last, results, .. }| {
-                let runs = installed.as_ref().map(|installed| installed.version.clone());
+            .map(|subscription| {
+                let Subscription { spec, last, results, .. } = subscription;
+                let runs = subscription.running().map(|running| running.version.clone());
                 (
                     (spec.product.clone(), spec.channel.clone()),
                     ProductRecord { runs, last: last.clone(), results: results.clone(), is_for_devices: false },
@@ -124,18 +125,15 @@ impl Engine {
     /// The closed gate that keeps a subscription from installing the offered release; `None` if that release is
     /// installed or its install has begun.
     fn closed_gate(&self, subscription: &Subscription) -> Option<ClosedGate> {
-        let decision = subscription.decision.as_ref().filter(|_| !subscription.is_busy())?;
-        let (gate, reason, opens_at) = match decision.verdict {
-            Verdict::UpToDate if decision.offered.is_some() => return None,
-            // A release that is newer than the channel's is installed.
-            Verdict::UpToDate | Verdict::Blocked | Verdict::Nothing => {
-                let gate = decision.blocked_by()?;
-                (gate.name.to_string(), truncate_message(&gate.reason), gate.opens_at)
-            }
-            Verdict::Install => match self.storage_error(&decision.offered.as_ref()?.artifact) {
+        let plan = subscription.plan.as_ref().filter(|_| !subscription.is_switching())?;
+        let (gate, reason, opens_at) = match plan.offered.as_ref().filter(|_| plan.verdict == PlanVerdict::Install) {
+            Some(release) => match self.storage_error(&release.artifact) {
                 Some(reason) => (GateName::Machine.to_string(), truncate_message(&reason), None),
                 None => (DOWNLOADING.to_owned(), "it is being downloaded".to_owned(), None),
             },
+            None => plan.blocked_by().map(|gate| {
+                (gate.name.to_string(), truncate_message(&format!("{}{}", plan.subject(), gate.reason)), gate.opens_at)
+            })?,
         };
         let (product, channel) = (subscription.spec.product.clone(), subscription.spec.channel.clone());
         Some(ClosedGate { product, channel, gate, reason, opens_at })
@@ -154,7 +152,7 @@ impl Engine {
             *last = not_installed.map(|last| InstallReport { at: now.wall, ..last });
         }
         for mirror in self.subscriptions.iter().filter(|subscription| subscription.spec.directory.is_none()) {
-            let offered = mirror.decision.as_ref().and_then(|decision| decision.offered.as_ref());
+            let offered = mirror.plan.as_ref().and_then(|plan| plan.offered.as_ref());
             let complete = offered.filter(|release| self.has_artifact(&release.artifact));
             let followed = (mirror.spec.product.clone(), mirror.spec.channel.clone());
             status.products.entry(followed).or_default().runs = complete.map(|release| release.id.version.clone());

@@ -186,7 +186,7 @@ impl Engine {
         if !self.clock(before).is_trusted() {
             // A device without a battery-backed clock starts in 1970. Setting its clock must end neither its sessions
             // nor its wall-clock timers.
-            self.each_subscription(Subscription::begin_pause_again);
+            self.each_subscription(Subscription::reset_quarantine_timers);
             self.schedule_check_in(now);
         } else if now.has_slept(before) {
             self.wake_up(now);
@@ -197,7 +197,8 @@ impl Engine {
     /// their sessions. A seed does not know what was signed meanwhile, so it syncs with its peers before it signs, as
     /// at a start.
     fn wake_up(&mut self, now: Now) {
-        self.woke_ms = now.mono_ms;
+        (self.woke_ms, self.is_synced) = (now.mono_ms, false);
+        self.poll_web_seeds_now(now);
         for peer in self.peers.ready() {
             self.push(SwarmEffect::Disconnect { peer });
         }

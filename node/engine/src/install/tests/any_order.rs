@@ -18,7 +18,7 @@ enum Turn {
     /// It comes.
     Late(usize, Answer),
     Restart,
-    PutBack,
+    MoveLinkBack,
     RollBack,
     Retry,
 }
@@ -36,7 +36,7 @@ fn turns() -> impl Strategy<Value = Vec<Turn>> {
         2 => (0_usize..4).prop_map(Turn::Delay),
         2 => (0_usize..4, answer()).prop_map(|(index, answer)| Turn::Late(index, answer)),
         1 => Just(Turn::Restart),
-        1 => Just(Turn::PutBack),
+        1 => Just(Turn::MoveLinkBack),
         1 => Just(Turn::RollBack),
         1 => Just(Turn::Retry),
     ];
@@ -60,17 +60,14 @@ fn play(world: &mut World, turns: Vec<Turn>) {
             }
             Turn::Late(..) => {}
             Turn::Restart => world.restart(),
-            Turn::PutBack => world.put_back(),
+            Turn::MoveLinkBack => world.move_link_back(),
             Turn::RollBack => {
-                world.transactions += 1;
-                let name = format!("t{}", world.transactions);
                 // It may be refused.
-                let _ = world.subscription.roll_back_to(None, &[], true, name, 1);
+                let _ = world.roll_back(None, &[], true);
                 world.carry_out(usize::MAX);
             }
             Turn::Retry => {
-                world.subscription.install_now(None, false, 1).expect("no version is named");
-                world.quarantine.clear();
+                world.request_install(1);
                 world.carry_out(usize::MAX);
             }
         }
@@ -87,7 +84,7 @@ proptest! {
         good in any::<bool>(),
         is_own in any::<bool>(),
     ) {
-        let mut world = if is_own { own_world(3) } else { World::new(trial()) };
+        let mut world = if is_own { own_world(3) } else { World::new(settings()) };
         play(&mut world, turns);
         world.run_until_idle(if good { Answer::Good } else { Answer::Bad });
         world.check();
@@ -95,7 +92,7 @@ proptest! {
             // Once nothing breaks any more, the next release is installed without anybody's help.
             world.newest += 1;
             world.run_until_idle(Answer::Good);
-            prop_assert_eq!(world.subscription.state, InstallState::Committed);
+            prop_assert_eq!(world.subscription.state(), InstallState::Committed);
             let newest = world.newest;
             let installed = world.installed.map(|installed| installed.version);
             prop_assert_eq!(installed, Some(Version::new(1, newest, 0)));
@@ -103,9 +100,9 @@ proptest! {
     }
 
     #[test]
-    fn an_install_without_a_trial_is_never_taken_back_by_itself(turns in turns()) {
+    fn an_install_without_a_start_or_check_is_never_taken_back_by_itself(turns in turns()) {
         let mut world = World::new(ActivationSettings::default());
-        let by_itself = |turn: &Turn| !matches!(turn, Turn::RollBack | Turn::PutBack);
+        let by_itself = |turn: &Turn| !matches!(turn, Turn::RollBack | Turn::MoveLinkBack);
         play(&mut world, turns.into_iter().filter(by_itself).collect());
         world.run_until_idle(Answer::Good);
         prop_assert!(!world.ends.contains(&EventKind::RolledBack), "{:?}", world.ends);

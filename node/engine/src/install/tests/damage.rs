@@ -19,30 +19,29 @@ fn a_damaged_release_is_repaired_where_it_is() {
     let mut world = with_one_installed();
     let (first, previous) = (world.installed.clone().expect("installed"), world.previous.clone());
     inspected(&mut world, found(None));
-    assert!(world.subscription.damaged().is_none());
+    assert!(world.subscription.damage().is_none());
     inspected(&mut world, found(Some("missing: bin/app")));
     inspected(&mut world, found(Some("missing: bin/app")));
-    assert!(world.subscription.damaged().is_some());
+    assert!(world.subscription.damage().is_some());
     assert_eq!(world.ends.iter().filter(|kind| **kind == EventKind::InstallDamaged).count(), 1, "said once");
     world.newest = 1;
     world.run_until_idle(Answer::Good);
     assert_eq!((&world.installed, &world.previous), (&Some(first.clone()), &previous));
     assert_eq!(world.current, Some(first.release_dir));
     assert_eq!(world.ends.iter().filter(|kind| **kind == EventKind::Installed).count(), 2, "once more");
-    assert!(world.subscription.damaged().is_none(), "before anybody looks again");
+    assert!(world.subscription.damage().is_none(), "before anybody looks again");
 }
 
 #[test]
 fn a_repair_and_an_update_that_wait_do_not_make_each_other_begin() {
     let mut world = with_one_installed();
     for wanted in [release(1), release(2)] {
-        world.subscription.pursue(&wanted, wanted.id.version.to_string(), None);
+        world.begin(&wanted, wanted.id.version.to_string());
         world.subscription.artifact_complete(&wanted.artifact);
         world.carry_out(usize::MAX);
         world.answer(0, Answer::Place, usize::MAX);
     }
-    let waiting: Vec<Digest> = world.subscription.put_off(world.now_ms).map(|retry| retry.artifact).collect();
-    assert_eq!(waiting, [release(1).artifact, release(2).artifact]);
+    assert_eq!(world.postponed(), [release(1).artifact, release(2).artifact]);
 }
 
 #[test]
@@ -54,7 +53,7 @@ fn a_node_killed_while_it_repairs_goes_on() {
     let installed = world.installed.clone();
     world.restart();
     world.run_until_idle(Answer::Good);
-    assert_eq!(world.subscription.state, InstallState::Committed);
+    assert_eq!(world.subscription.state(), InstallState::Committed);
     assert_eq!(world.installed, installed);
 }
 
@@ -66,7 +65,7 @@ fn a_repaired_release_that_does_not_start_stays_and_is_repaired_again_later() {
     reach(&mut world, InstallState::Switched);
     let tree = world.current.clone();
     world.answer(0, Answer::Bad, usize::MAX);
-    assert_eq!(world.subscription.state, InstallState::Committed);
+    assert_eq!(world.subscription.state(), InstallState::Committed);
     assert_eq!(world.installed.clone().map(|installed| installed.release_dir), tree);
     assert_eq!(world.current, tree);
     inspected(&mut world, found(Some("missing: bin/app")));
@@ -74,7 +73,7 @@ fn a_repaired_release_that_does_not_start_stays_and_is_repaired_again_later() {
     assert!(world.open.is_empty(), "not at once");
     world.pass(60_000);
     world.run_until_idle(Answer::Good);
-    assert!(world.subscription.damaged().is_none() && world.quarantine.is_empty(), "the fault was elsewhere");
+    assert!(world.subscription.damage().is_none() && world.quarantine.is_empty(), "the fault was elsewhere");
 }
 
 #[test]
@@ -82,7 +81,7 @@ fn what_somebody_wrote_is_named_and_is_no_damage() {
     let mut world = with_one_installed();
     let text = |text: &str| Some(text.to_owned());
     inspected(&mut world, TreeInspection { changed: text("settings.ini"), ..found(None) });
-    assert!(world.subscription.damaged().is_none());
+    assert!(world.subscription.damage().is_none());
     inspected(&mut world, TreeInspection { changed: text("settings.ini"), foreign: text("notes"), ..found(None) });
     inspected(&mut world, TreeInspection { changed: text("settings.ini"), foreign: text("notes, log"), ..found(None) });
     let said = world.subscription.left_behind().expect("something is left behind");
@@ -102,7 +101,7 @@ fn a_tree_is_looked_at_now_and_then_and_at_once_if_an_operator_asks() {
     let next_ms = world.now_ms + 5_000;
     assert!(!looks(&mut world, next_ms - 1) && looks(&mut world, next_ms));
     // What an operator asks about may have changed after that look began.
-    world.subscription.install_now(None, false, 1).expect("no version is named");
+    world.request_install(1);
     inspected(&mut world, TreeInspection { duration_ms: 100, ..found(None) });
     assert!(world.subscription.is_to_be_inspected() && looks(&mut world, 0));
     inspected(&mut world, TreeInspection { duration_ms: 100, ..found(None) });

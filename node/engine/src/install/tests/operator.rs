@@ -1,8 +1,6 @@
 //! What an operator asks for in the middle of it all.
 
 use super::*;
-use crate::install::gates::{Decision, Verdict};
-use crate::io::CommandRefusal;
 
 #[test]
 fn an_operator_goes_back_to_any_kept_release_and_what_is_left_is_held() {
@@ -16,9 +14,7 @@ fn an_operator_goes_back_to_any_kept_release_and_what_is_left_is_held() {
         release_dir: release_dir(&release(minor)),
     };
     let refused = |refusal: Result<(), CommandRefusal>| refusal.expect_err("refused").to_string();
-    let back = |world: &mut World, minor| {
-        world.subscription.roll_back_to(Some(&Version::new(1, minor, 0)), &[kept(1)], true, "back".to_owned(), 1)
-    };
+    let back = |world: &mut World, minor| world.roll_back(Some(&Version::new(1, minor, 0)), &[kept(1)], true);
     assert!(refused(back(&mut world, 3)).contains("is what runs here"));
     assert!(refused(back(&mut world, 9)).ends_with("these are: 1.1.0, 1.2.0"));
     back(&mut world, 1).expect("it is kept");
@@ -26,10 +22,10 @@ fn an_operator_goes_back_to_any_kept_release_and_what_is_left_is_held() {
     world.run_until_idle(Answer::Good);
     assert_eq!(world.current, Some(kept(1).release_dir));
     assert_eq!(world.previous, Some(kept(3)));
-    assert_eq!(world.subscription.state, InstallState::Committed);
-    assert!(world.subscription.holds.of(&Version::new(1, 3, 0)).is_some());
+    assert_eq!(world.subscription.state(), InstallState::Committed);
+    assert!(world.subscription.holds.of_version(&Version::new(1, 3, 0)).is_some());
     assert!(world.quarantine.is_empty(), "a person's word is no verdict about the artifact");
-    let again = world.subscription.roll_back_to(None, &[kept(3), kept(2)], true, "back".to_owned(), 1);
+    let again = world.roll_back(None, &[kept(3), kept(2)], true);
     assert!(refused(again).contains("no older release"), "the one before is the bad one");
 }
 
@@ -38,11 +34,12 @@ fn what_an_operator_wants_back_and_is_gone_is_no_failure_of_what_runs() {
     let mut world = with_one_installed();
     world.run_until_idle(Answer::Good);
     let runs = world.installed.clone();
-    world.subscription.roll_back_to(None, &[], true, "back".to_owned(), 1).expect("one was before");
+    world.roll_back(None, &[], true).expect("one was before");
     world.carry_out(usize::MAX);
     world.ends.clear();
     let gone = StepFailure { reason: "it is no complete release".to_owned(), cause: FailureCause::Release };
-    let transaction = world.subscription.goal.as_ref().map(|goal| goal.transaction.clone()).expect("on the way back");
+    let transaction =
+        world.subscription.attempt.as_ref().map(|attempt| attempt.transaction.clone()).expect("on the way back");
     world.subscription.switch_ended(&transaction, Err(gone), world.now_ms);
     let lines = world.subscription.effects.iter().filter_map(|effect| match effect {
         Effect::Journal(line) => Some((line.state, line.outcome.is_none())),
@@ -51,7 +48,7 @@ fn what_an_operator_wants_back_and_is_gone_is_no_failure_of_what_runs() {
     assert_eq!(lines.collect::<Vec<_>>(), [(InstallState::Committed, true)]);
     world.carry_out(usize::MAX);
     assert_eq!(world.ends, [EventKind::Alarm], "no seed counts it as a failure");
-    assert_eq!((world.subscription.state, &world.installed), (InstallState::Committed, &runs));
+    assert_eq!((world.subscription.state(), &world.installed), (InstallState::Committed, &runs));
     assert!(world.subscription.reason.contains("1.2.0 stays in place"), "{}", world.subscription.reason);
     assert!(world.quarantine.is_empty());
 }
@@ -60,11 +57,11 @@ fn what_an_operator_wants_back_and_is_gone_is_no_failure_of_what_runs() {
 fn with_a_probation_ended(hold: bool) -> World {
     let mut world = with_one_installed();
     reach(&mut world, InstallState::Probation);
-    world.subscription.roll_back_to(None, &[], hold, "back".to_owned(), 1).expect("on probation");
+    world.roll_back(None, &[], hold).expect("on probation");
     world.open.clear();
     world.ends.clear();
     world.carry_out(usize::MAX);
-    assert_eq!(world.subscription.state, InstallState::RollingBack);
+    assert_eq!(world.subscription.state(), InstallState::RollingBack);
     world
 }
 
@@ -73,7 +70,7 @@ fn an_operator_ends_a_probation() {
     let mut world = with_a_probation_ended(true);
     world.run_until_idle(Answer::Good);
     assert!(is_at(&world, 1));
-    assert!(world.subscription.holds.of(&Version::new(1, 2, 0)).is_some());
+    assert!(world.subscription.holds.of_version(&Version::new(1, 2, 0)).is_some());
     assert!(world.quarantine.is_empty(), "a person's word is no verdict about the artifact");
     assert_eq!(world.ends, [EventKind::HoldChanged, EventKind::RolledBack]);
     world.subscription.unhold(Some(&Version::new(1, 2, 0)));
@@ -97,7 +94,7 @@ fn a_release_that_an_operator_left_without_a_hold_may_come_again() {
 fn what_cannot_be_gone_back_to_is_refused_with_what_to_do() {
     let refusal = |world: &mut World, minor: Option<u64>| {
         let to = minor.map(|minor| Version::new(1, minor, 0));
-        let refused = world.subscription.roll_back_to(to.as_ref(), &[], true, "back".to_owned(), 1);
+        let refused = world.roll_back(to.as_ref(), &[], true);
         refused.expect_err("refused").to_string()
     };
     let mut world = with_one_installed();
@@ -109,7 +106,7 @@ fn what_cannot_be_gone_back_to_is_refused_with_what_to_do() {
 }
 
 #[test]
-fn a_trial_may_be_left_for_any_kept_release_and_for_what_ran_if_that_is_gone() {
+fn a_probation_may_be_left_for_any_kept_release_and_for_what_ran_if_that_is_gone() {
     for is_gone in [false, true] {
         let mut world = with_one_installed();
         world.run_until_idle(Answer::Good);
@@ -118,7 +115,7 @@ fn a_trial_may_be_left_for_any_kept_release_and_for_what_ran_if_that_is_gone() {
         reach(&mut world, InstallState::Probation);
         world.open.clear();
         let to = first.version.clone();
-        world.subscription.roll_back_to(Some(&to), &[], true, "back".to_owned(), 1).expect("it is kept");
+        world.roll_back(Some(&to), &[], true).expect("it is kept");
         world.carry_out(usize::MAX);
         if is_gone {
             let Some(Open::Switch(transaction, _)) = world.open.pop() else { panic!("{:?}", world.open) };
@@ -133,34 +130,51 @@ fn a_trial_may_be_left_for_any_kept_release_and_for_what_ran_if_that_is_gone() {
 }
 
 #[test]
-fn a_wish_ends_when_nothing_more_comes_of_it() {
-    let end = |world: &World| world.subscription.wish.as_ref().and_then(|wish| wish.end.clone());
+fn a_request_ends_when_nothing_more_comes_of_it() {
+    let result = |world: &World| world.subscription.request.as_ref().and_then(|request| request.result.clone());
     let planned = |world: &mut World, verdict| {
-        world.subscription.planned(Decision { offered: None, gates: Vec::new(), verdict });
+        let install = PlanAction::Install { release: release(1), waits_for: None };
+        let action = (verdict == PlanVerdict::Install).then_some((InstallCause::Update, install));
+        world.subscription.end_futile_request(&Plan { offered: None, gates: Vec::new(), verdict, action }, 0);
     };
-    let mut world = World::new(trial());
-    world.subscription.install_now(None, false, 7).expect("no version is named");
-    planned(&mut world, Verdict::Blocked);
-    assert_eq!(end(&world), Some(WishEnd::Blocked));
-    world.subscription.install_now(None, false, 8).expect("no version is named");
+    let mut world = World::new(settings());
+    world.request_install(7);
+    planned(&mut world, PlanVerdict::Blocked);
+    assert!(matches!(result(&world), Some(RequestResult::Blocked(_))));
+    assert_eq!(world.subscription.install_request(), None, "no later plan sees it");
+    world.request_install(8);
     world.newest = 1;
     world.plan();
-    planned(&mut world, Verdict::Install);
-    assert_eq!(end(&world), None, "it is under way");
+    planned(&mut world, PlanVerdict::Install);
+    assert_eq!(result(&world), None, "it is under way");
     world.answer(0, Answer::Place, usize::MAX);
-    planned(&mut world, Verdict::Blocked);
-    assert_eq!(end(&world), Some(WishEnd::Blocked), "something is in its way");
-    world.subscription.install_now(None, false, 9).expect("no version is named");
+    planned(&mut world, PlanVerdict::Blocked);
+    assert!(matches!(result(&world), Some(RequestResult::Blocked(_))), "something is in its way");
+    world.request_install(9);
     world.run_until_idle(Answer::Good);
-    assert_eq!(end(&world), Some(WishEnd::Installed));
-    world.subscription.install_now(None, false, 10).expect("no version is named");
-    planned(&mut world, Verdict::UpToDate);
-    assert_eq!(end(&world), None, "what is installed is looked at first");
+    assert_eq!(result(&world), Some(RequestResult::Installed));
+    world.request_install(10);
+    planned(&mut world, PlanVerdict::UpToDate);
+    assert_eq!(result(&world), None, "the installed files are inspected first");
     world.newest = 2;
     reach(&mut world, InstallState::Switched);
     world.answer(0, Answer::Bad, usize::MAX);
     world.run_until_idle(Answer::Good);
-    assert!(matches!(end(&world), Some(WishEnd::RolledBack(_))));
+    assert!(matches!(result(&world), Some(RequestResult::RolledBack(_))));
+}
+
+#[test]
+fn a_request_lifts_a_hold_only_at_the_switch_and_ends_with_its_client() {
+    let mut world = with_one_installed();
+    world.subscription.hold(Some(&Version::new(1, 2, 0)), "it was slow");
+    world.request_install(1);
+    world.plan();
+    world.subscription.cancel_request(1);
+    world.run_until_idle(Answer::Good);
+    assert!(is_at(&world, 1) && !world.subscription.holds.is_empty());
+    world.request_install(2);
+    world.run_until_idle(Answer::Good);
+    assert!(is_at(&world, 2) && world.subscription.holds.is_empty());
 }
 
 #[test]

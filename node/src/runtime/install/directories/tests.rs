@@ -11,7 +11,7 @@ use updraft_protocol::release::{ArtifactFormat, ManifestRef, ReleaseContent, Rel
 use updraft_test_support::DEADLINE;
 
 use super::*;
-use crate::engine::io::{AttemptOutcome, EventKind, InstallDirection, InstallState, InstalledRelease};
+use crate::engine::io::{AttemptOutcome, EventKind, InstallState, InstalledRelease};
 
 struct Fixture {
     scratch: tempfile::TempDir,
@@ -113,19 +113,10 @@ fn installed(version: &str) -> InstalledRelease {
 
 fn line(directory: &str, state: InstallState, outcome: Option<AttemptOutcome>) -> InstallJob {
     InstallJob::Journal(Box::new(JournalEntry {
-        directory: directory.to_owned(),
-        product: "app".parse().expect("a name"),
-        state,
-        transaction: "one".to_owned(),
-        from: None,
         to: Some(installed("1.0.0")),
         attempts: 0,
-        direction: InstallDirection::Forward,
-        remaining_ms: None,
-        reason: None,
-        last: None,
-        results: Vec::new(),
         outcome,
+        ..JournalEntry::new(directory.to_owned(), "app".parse().expect("a name"), state, "one".to_owned())
     }))
 }
 

@@ -49,7 +49,7 @@ fn a_device_whose_clock_is_set_after_its_start_goes_on_as_before() {
         _ => false,
     };
     assert!(!effects.iter().any(is_change), "{effects:?}");
-    let decision = device.engine.subscriptions()[0].decision.as_ref().expect("it was planned");
+    let decision = device.engine.subscriptions()[0].plan.as_ref().expect("it was planned");
     assert!(decision.gates.iter().any(|gate| gate.name == GateName::Quarantine && !gate.open), "{decision:?}");
 }
 

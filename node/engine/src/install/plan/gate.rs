@@ -1,8 +1,34 @@
-//! The gates by name, and who can open each.
+//! Gates: the conditions on an install, and the party that can open each.
 
 use serde::de::value::{Error, StrDeserializer};
 use serde::{Deserialize, Serialize};
 use updraft_protocol::time::UtcTime;
+
+use super::GateReason;
+
+/// The state of one gate.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Gate {
+    pub name: GateName,
+    pub open: bool,
+    pub reason: GateReason,
+    /// The time at which a closed gate opens or is checked again, if that is known.
+    pub opens_at: Option<UtcTime>,
+}
+
+impl Gate {
+    /// The party that can open this gate while it is closed.
+    pub fn opened_by(&self) -> OpenedBy {
+        let is_unreached = matches!(self.reason, GateReason::NoStage(..));
+        if is_unreached { OpenedBy::Seed } else { self.name.opened_by(self.opens_at) }
+    }
+
+    /// Whether a release may be unpacked while this gate is closed, and wait for the switch.
+    pub(super) fn delays_only_the_switch(&self) -> bool {
+        matches!(self.name, GateName::Window | GateName::Consent | GateName::Turn)
+            || self.reason == GateReason::AwaitingMetadata
+    }
+}
 
 /// A condition on installing a release.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -12,15 +38,15 @@ pub enum GateName {
     Channel,
     /// The release has a build for this platform and may appear on this channel.
     Platform,
-    /// It is newer than what is installed, or the channel allows this downgrade.
+    /// The release is newer than what is installed, or the channel allows this downgrade.
     Version,
-    /// It is not below the product's security floor.
+    /// The release is not below the product's security floor.
     Floor,
     /// The installed version is new enough to step from, or another release leads there.
     MinFrom,
     /// The channel is not paused.
     Pause,
-    /// The seed has not halted the offer.
+    /// The seed has not halted the release.
     Halt,
     /// The release was not yanked.
     Yank,
@@ -47,7 +73,7 @@ pub enum GateName {
 }
 
 impl GateName {
-    /// Every gate, in the order in which they are looked at.
+    /// Every gate, in the order in which they are shown.
     pub const ALL: [Self; 18] = [
         Self::Channel,
         Self::Platform,
@@ -57,8 +83,8 @@ impl GateName {
         Self::Yank,
         Self::Quarantine,
         Self::Hold,
-        Self::Machine,
         Self::Halt,
+        Self::Machine,
         Self::Pause,
         Self::Clock,
         Self::Rollout,
@@ -74,22 +100,28 @@ impl GateName {
         Self::deserialize(StrDeserializer::<Error>::new(name)).ok()
     }
 
-    /// Who can open it while it is closed. `opens_at`: when it opens, if that is known.
+    /// The party that can open the gate while it is closed. `opens_at` is the time at which it opens, if known.
     pub fn opened_by(self, opens_at: Option<UtcTime>) -> OpenedBy {
         match self {
-            Self::Rollout | Self::Window if opens_at.is_some() => OpenedBy::Time,
-            Self::Consent | Self::Turn => OpenedBy::Time,
+            Self::Window | Self::Freshness if opens_at.is_some() => OpenedBy::Time,
+            Self::Rollout | Self::Consent | Self::Turn => OpenedBy::Time,
             Self::Window | Self::Quarantine | Self::Hold | Self::Machine | Self::Clock => OpenedBy::Machine,
             _ => OpenedBy::Seed,
         }
     }
+
+    /// Whether an older offer is considered while this gate is closed for a newer one.
+    pub(super) fn rules_out_offer(self) -> bool {
+        use GateName::{Floor, Halt, Hold, MinFrom, Pause, Platform, Quarantine, Rollout};
+        matches!(self, Platform | MinFrom | Floor | Quarantine | Hold | Halt | Pause | Rollout)
+    }
 }
 
-/// Where a closed gate can be opened.
+/// The party that can open a closed gate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OpenedBy {
-    /// It opens by itself.
+    /// The gate opens by itself.
     Time,
     Machine,
     Seed,

@@ -1,23 +1,18 @@
-//! A release on its way to being proved: started, watched, put off, or left.
+//! A new release on its way: started, checked, postponed, or rolled back.
 
 use super::*;
-use crate::install::gates::{Decision, Verdict};
 
 #[test]
-fn a_release_that_failed_says_nothing_of_the_one_that_is_offered_now() {
-    for (mut world, rests) in
-        [(World::new(trial()), InstallState::Idle), (with_one_installed(), InstallState::Committed)]
+fn the_state_is_quarantined_only_while_the_offered_release_is() {
+    for (mut world, idle) in
+        [(World::new(settings()), InstallState::Idle), (with_one_installed(), InstallState::Committed)]
     {
-        world.newest = 2;
-        reach(&mut world, InstallState::Switched);
-        world.answer(0, Answer::Bad, usize::MAX);
-        world.run_until_idle(Answer::Good);
-        let mut offered = |minor| {
-            let decision = Decision { offered: Some(release(minor)), gates: Vec::new(), verdict: Verdict::Blocked };
-            world.subscription.decision = Some(decision);
-            world.subscription.standing()
+        let mut blocked_by = |name| {
+            let gates = vec![closed(name, GateReason::NotChecked)];
+            world.subscription.plan = Some(Plan { offered: None, gates, verdict: PlanVerdict::Blocked, action: None });
+            world.subscription.displayed_state()
         };
-        assert_eq!((offered(2), offered(3)), (InstallState::Quarantined, rests));
+        assert_eq!((blocked_by(GateName::Quarantine), blocked_by(GateName::Pause)), (InstallState::Quarantined, idle));
     }
 }
 
@@ -27,32 +22,32 @@ fn a_release_that_nobody_could_be_asked_to_start_is_left_for_what_runs_and_tried
     let starts = |world: &World| world.open.iter().filter(|open| matches!(open, Open::Activate(..))).count();
     reach(&mut world, InstallState::Switched);
     world.answer(0, Answer::Starter, usize::MAX);
-    assert_eq!(world.subscription.state, InstallState::RollingBack);
+    assert_eq!(world.subscription.state(), InstallState::RollingBack);
     world.answer(0, Answer::Good, usize::MAX);
-    assert_eq!(world.subscription.state, InstallState::Committed);
+    assert_eq!(world.subscription.state(), InstallState::Committed);
     assert_eq!(world.current, Some(release_dir(&release(1))));
     assert_eq!(starts(&world), 0, "what runs is not started again");
     assert!(world.quarantine.is_empty());
     assert!(!world.ends.contains(&EventKind::InstallFailed) && !world.ends.contains(&EventKind::RolledBack));
     world.plan();
-    assert_eq!(world.subscription.state, InstallState::Committed, "it is not tried at once");
+    assert_eq!(world.subscription.state(), InstallState::Committed, "it is not tried at once");
     world.run_until_idle(Answer::Good);
     assert_eq!(world.current, Some(release_dir(&release(2))));
 }
 
 #[test]
 fn a_first_release_that_nobody_could_be_asked_to_start_waits_for_that_over_restarts() {
-    let mut world = World::new(trial());
+    let mut world = World::new(settings());
     world.newest = 1;
     for _ in 0..10 {
         reach(&mut world, InstallState::Switched);
         world.answer(0, Answer::Starter, usize::MAX);
-        assert_eq!(world.subscription.state, InstallState::Idle);
+        assert_eq!(world.subscription.state(), InstallState::Idle);
         assert!(world.installed.is_none() && world.quarantine.is_empty());
         world.restart();
     }
     world.run_until_idle(Answer::Good);
-    assert_eq!(world.subscription.state, InstallState::Committed);
+    assert_eq!(world.subscription.state(), InstallState::Committed);
 }
 
 #[test]
@@ -66,7 +61,7 @@ fn a_node_that_is_killed_on_the_way_back_from_what_was_not_started_has_the_old_r
         // The machine may have started the new one from the link.
         assert!(matches!(world.open.as_slice(), [Open::Activate(..)]), "{:?}", world.open);
         world.answer(0, answer, usize::MAX);
-        assert_eq!(world.subscription.state, InstallState::Committed);
+        assert_eq!(world.subscription.state(), InstallState::Committed);
         assert_eq!(world.current, Some(release_dir(&release(1))));
         assert!(world.open.is_empty() && world.quarantine.is_empty());
     }
@@ -77,12 +72,12 @@ fn a_release_that_does_not_start_goes_and_is_quarantined_by_its_hash() {
     let mut world = with_one_installed();
     reach(&mut world, InstallState::Switched);
     world.answer(0, Answer::Bad, usize::MAX);
-    assert_eq!(world.subscription.state, InstallState::RollingBack);
+    assert_eq!(world.subscription.state(), InstallState::RollingBack);
     assert!(world.quarantine.contains_key(&release(2).artifact), "it is on disk before anything is switched back");
     world.answer(0, Answer::Good, usize::MAX);
     assert!(matches!(world.open[..], [Open::Activate(..)]), "the old release is started again");
     world.answer(0, Answer::Good, usize::MAX);
-    assert_eq!(world.subscription.state, InstallState::Committed);
+    assert_eq!(world.subscription.state(), InstallState::Committed);
     assert_eq!(world.installed.as_ref().map(|installed| installed.version.clone()), Some(Version::new(1, 1, 0)));
     assert!(world.ends.ends_with(&[EventKind::InstallFailed, EventKind::RolledBack]), "{:?}", world.ends);
     world.run_until_idle(Answer::Good);
@@ -95,7 +90,7 @@ fn what_failed_rests_though_the_release_that_is_back_has_the_same_bytes() {
         let mut world = with_one_installed();
         let before = world.installed.clone().expect("installed");
         let renamed = Arc::new(Release { artifact: before.artifact, ..(*release(2)).clone() });
-        world.subscription.pursue(&renamed, "renamed".to_owned(), None);
+        world.begin(&renamed, "renamed".to_owned());
         world.subscription.artifact_complete(&renamed.artifact);
         world.carry_out(usize::MAX);
         for answer in [Answer::Good, Answer::Good, answer] {
@@ -107,10 +102,8 @@ fn what_failed_rests_though_the_release_that_is_back_has_the_same_bytes() {
         assert_eq!((world.installed.as_ref(), world.ends.last()), (Some(&before), Some(&event)));
         let has_failed = world.subscription.quarantine.contains_key(&renamed.artifact);
         assert_eq!(has_failed, world.quarantine.contains_key(&renamed.artifact), "the same after a restart");
-        let now = world.wall();
-        let rests = has_failed && world.subscription.barred_until(now).is_some();
         assert!(
-            rests || world.subscription.put_off(world.now_ms).next().is_some(),
+            world.is_quarantined(&renamed.artifact) || !world.postponed().is_empty(),
             "{answer:?}: it is tried again at once"
         );
     }
@@ -127,7 +120,7 @@ fn what_failed_is_tried_again_less_and_less_often() {
         // Some seconds have passed until now.
         world.pass(minutes * 60_000 - 10_000);
         world.plan();
-        assert_eq!(world.subscription.state, InstallState::Committed, "{minutes} min are not over");
+        assert_eq!(world.subscription.state(), InstallState::Committed, "{minutes} min are not over");
         world.pass(10_000);
     }
     world.run_until_idle(Answer::Good);
@@ -165,9 +158,9 @@ fn an_answer_that_a_start_still_owes_is_not_taken_for_the_next_ones() {
             world.subscription.activated(transaction, Ok(()), world.now_ms);
             assert!(world.subscription.effects.is_empty());
         }
-        assert_eq!(world.subscription.state, InstallState::RollingBack);
+        assert_eq!(world.subscription.state(), InstallState::RollingBack);
         // The next try of what comes back, and its switch.
-        world.pass(MAX_RETRY_MS);
+        world.pass(MAX_BACKOFF_MS);
         world.answer(0, Answer::Good, usize::MAX);
     }
     world.run_until_idle(Answer::Good);
@@ -176,18 +169,18 @@ fn an_answer_that_a_start_still_owes_is_not_taken_for_the_next_ones() {
 
 #[test]
 fn a_first_install_that_fails_stays_in_place_and_is_not_called_installed() {
-    let mut world = World::new(trial());
+    let mut world = World::new(settings());
     world.newest = 1;
     reach(&mut world, InstallState::Switched);
     world.answer(0, Answer::Bad, usize::MAX);
-    assert_eq!((world.subscription.state, &world.installed), (InstallState::Idle, &None));
+    assert_eq!((world.subscription.state(), &world.installed), (InstallState::Idle, &None));
     assert!(world.current.is_some(), "current does not dangle");
     assert!(world.subscription.reason.contains("no release to roll back to"), "{}", world.subscription.reason);
     world.restart();
-    assert_eq!(world.subscription.state, InstallState::Idle);
+    assert_eq!(world.subscription.state(), InstallState::Idle);
     world.newest = 2;
     world.run_until_idle(Answer::Good);
-    assert_eq!(world.subscription.state, InstallState::Committed, "the next release takes its place");
+    assert_eq!(world.subscription.state(), InstallState::Committed, "the next release takes its place");
 }
 
 #[test]
@@ -199,22 +192,22 @@ fn a_release_that_takes_the_node_with_it_is_given_up() {
         reach(&mut world, InstallState::Probation);
     }
     world.restart();
-    assert_eq!(world.subscription.state, InstallState::RollingBack);
+    assert_eq!(world.subscription.state(), InstallState::RollingBack);
     assert!(world.subscription.reason.contains("started 3 times"), "{}", world.subscription.reason);
 }
 
 #[test]
 fn what_is_started_anew_in_its_probation_proves_itself_anew() {
-    let left_ms = |world: &World| match world.subscription.goal.as_ref().map(|goal| &goal.phase) {
-        Some(Phase::Watched(probation)) => probation.remaining_ms(),
-        phase => panic!("it is not on probation: {phase:?}"),
+    let left_ms = |world: &World| match world.subscription.attempt.as_ref().map(|attempt| &attempt.state) {
+        Some(AttemptState::Probation { probation, .. }) => probation.remaining_ms(),
+        state => panic!("it is not on probation: {state:?}"),
     };
     let is_unit = StartMethod::Unit("app.service".to_owned());
     for (starter, is_own, after_ms) in
         [(None, false, 10_000), (Some(StartMethod::Node), true, 10_000), (Some(is_unit), false, 5_000)]
     {
         let mut world = if is_own { first_installed(own_world(3)) } else { with_one_installed() };
-        if let (Some(activation), Some(starter)) = (&mut world.trial.activation, starter) {
+        if let (Some(activation), Some(starter)) = (&mut world.settings.activation, starter) {
             activation.starter = starter;
             world.restart();
         }
@@ -225,7 +218,7 @@ fn what_is_started_anew_in_its_probation_proves_itself_anew() {
         }
         world.restart();
         reach(&mut world, InstallState::Probation);
-        assert_eq!(left_ms(&world), after_ms, "{:?}", world.trial.activation);
+        assert_eq!(left_ms(&world), after_ms, "{:?}", world.settings.activation);
     }
 }
 
@@ -233,14 +226,14 @@ fn what_is_started_anew_in_its_probation_proves_itself_anew() {
 fn a_newer_release_waits_for_the_end_of_probation_and_takes_over_before_it() {
     let mut world = with_one_installed();
     world.plan();
-    assert_eq!(world.subscription.pursued(), Some(release(2).artifact));
+    assert_eq!(world.subscription.target_artifact(), Some(release(2).artifact));
     world.newest = 3;
     world.plan();
-    assert_eq!(world.subscription.pursued(), Some(release(3).artifact), "nothing was switched yet");
+    assert_eq!(world.subscription.target_artifact(), Some(release(3).artifact), "nothing was switched yet");
     reach(&mut world, InstallState::Probation);
     world.newest = 4;
     world.plan();
-    assert_eq!(world.subscription.pursued(), Some(release(3).artifact), "what is on probation ends first");
+    assert_eq!(world.subscription.target_artifact(), Some(release(3).artifact), "what is on probation ends first");
     world.run_until_idle(Answer::Good);
     assert_eq!(world.installed.map(|installed| installed.version), Some(Version::new(1, 4, 0)));
 }
@@ -248,15 +241,15 @@ fn a_newer_release_waits_for_the_end_of_probation_and_takes_over_before_it() {
 #[test]
 fn what_is_in_the_way_of_a_release_is_tried_again_and_holds_no_newer_one_back() {
     let mut world = with_one_installed();
-    let next_ms = |world: &World| world.subscription.put_off(world.now_ms).next().map(|retry| retry.at_ms);
+    let next_ms = |world: &World| world.subscription.backoffs.first().map(|retry| retry.retry_at_ms);
     world.plan();
     world.answer(0, Answer::Place, usize::MAX);
-    let retry = world.subscription.put_off(world.now_ms).next().cloned().expect("it says so");
+    let retry = world.subscription.backoffs.first().cloned().expect("it says so");
     assert_eq!((retry.artifact, retry.reason.as_str()), (release(2).artifact, "it broke"));
-    assert!(retry.at_ms <= world.now_ms + 5_000, "what filled the disk may be gone soon");
+    assert!(retry.retry_at_ms <= world.now_ms + 5_000, "what filled the disk may be gone soon");
     world.plan();
     assert!(world.open.is_empty(), "it is no busy loop");
-    world.pass(retry.at_ms - world.now_ms);
+    world.pass(retry.retry_at_ms - world.now_ms);
     world.plan();
     assert!(matches!(world.open[..], [Open::Stage(_)]));
     world.answer(0, Answer::Place, usize::MAX);
@@ -264,13 +257,13 @@ fn what_is_in_the_way_of_a_release_is_tried_again_and_holds_no_newer_one_back() 
     assert!(later_ms - world.now_ms > 5_000, "and longer");
     let told = world.ends.iter().filter(|kind| **kind == EventKind::InstallPostponed).count();
     assert_eq!(told, 1, "people are told once");
-    world.subscription.install_now(None, false, 1).expect("no version is named");
+    world.request_install(1);
     assert_eq!(next_ms(&world), None, "it is tried now");
     world.plan();
     world.answer(0, Answer::Place, usize::MAX);
     world.newest = 3;
     world.plan();
-    assert_eq!(world.subscription.pursued(), Some(release(3).artifact));
+    assert_eq!(world.subscription.target_artifact(), Some(release(3).artifact));
 }
 
 #[test]
@@ -289,15 +282,16 @@ fn people_are_told_of_the_first_shortage_of_every_release() {
 fn what_a_check_says_again_and_again_is_told_once() {
     let mut world = with_one_installed();
     reach(&mut world, InstallState::Probation);
-    let transaction = world.subscription.goal.as_ref().map(|goal| goal.transaction.clone()).expect("on probation");
+    let transaction =
+        world.subscription.attempt.as_ref().map(|attempt| attempt.transaction.clone()).expect("on probation");
     let mut said = |output: &str| {
-        world.subscription.said(&transaction, "the health check", output);
+        world.subscription.report_output(&transaction, "the health check", output);
         !world.subscription.take_effects().is_empty()
     };
     assert_eq!([said("no database\n"), said("no database"), said(" "), said("no network")], [true, false, false, true]);
     let told = (0..1_000).filter(|number| said(&format!("{number} ms"))).count();
     assert!(told < 100, "what changes every time leaves room for other events: {told}");
-    world.subscription.said("another", "the activation", "late");
+    world.subscription.report_output("another", "the activation", "late");
     assert!(world.subscription.effects.is_empty(), "it is not about this release");
 }
 
@@ -306,7 +300,7 @@ fn the_same_files_under_the_next_version_are_left_for_the_version_before() {
     let mut world = with_one_installed();
     let (before, mut renamed) = (world.installed.clone().expect("1.1.0"), (*release(1)).clone());
     renamed.id.version = Version::new(1, 2, 0);
-    world.subscription.pursue(&Arc::new(renamed.clone()), "renamed".to_owned(), None);
+    world.begin(&Arc::new(renamed.clone()), "renamed".to_owned());
     world.subscription.artifact_complete(&renamed.artifact);
     world.carry_out(usize::MAX);
     for answer in [Answer::Good, Answer::Good, Answer::Bad, Answer::Good, Answer::Good] {

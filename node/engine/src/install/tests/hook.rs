@@ -1,10 +1,7 @@
-//! Who is asked between the unpacking of a release and the switch to it.
-
-use updraft_protocol::time::UtcTime;
+//! The pre-install hook and the turn, between the unpacking of a release and the switch to it.
 
 use super::*;
-use crate::install::gates::{Decision, Gate, GateName, NotYet, Verdict};
-use crate::io::{HookDeferral, Now, PreInstallHook};
+use crate::io::{HookDeferral, PreInstallHook};
 
 fn at(seconds: u32) -> Now {
     let wall = UtcTime::from_unix(1_800_000_000 + i64::from(seconds));
@@ -24,12 +21,12 @@ fn unpacked(installed: Option<u64>, ask: Option<PreInstallHook>, takes_turns: bo
     });
     let found = Recovered {
         installed,
-        trial: ActivationSettings { hook: ask, ..ActivationSettings::default() },
+        settings: ActivationSettings { hook: ask, ..ActivationSettings::default() },
         ..Recovered::default()
     };
     let mut subscription = Subscription::restore(spec(), found, 0);
     subscription.takes_turns = takes_turns;
-    subscription.pursue(&release(1), "t1".to_owned(), None);
+    subscription.begin_install(InstallCause::Update, &release(1), || "t1".to_owned(), None);
     subscription.artifact_complete(&release(1).artifact);
     subscription.take_effects();
     subscription.staged("t1", Ok(None), 0);
@@ -49,23 +46,19 @@ fn steps(subscription: &mut Subscription) -> Vec<&'static str> {
 
 /// Plans as the engine does if no other gate is closed.
 fn plan(subscription: &mut Subscription, turn: &Result<(), String>, now: Now) -> Vec<&'static str> {
-    let asked = subscription.asked(turn, now.wall).expect("it waits");
-    let gate = |name, answer: Result<(), NotYet>| {
-        let (reason, opens_at) = answer.err().map_or((None, None), |no| (Some(no.reason), no.opens_at));
-        Gate { name, open: reason.is_none(), reason: reason.unwrap_or_default(), opens_at }
-    };
-    let gates =
-        vec![gate(GateName::Window, Ok(())), gate(GateName::Consent, asked.consent), gate(GateName::Turn, asked.turn)];
-    let decision = Decision { offered: None, gates, verdict: Verdict::Blocked };
-    subscription.go_on(&decision, now);
-    subscription.planned(decision);
+    let hook = subscription.hook_objection(now.wall).map(|(reason, _)| closed(GateName::Consent, reason));
+    let turn = turn.clone().err().map(|reason| closed(GateName::Turn, GateReason::Reported(reason)));
+    let cause = if subscription.predecessor.is_some() { InstallCause::Replace } else { InstallCause::Update };
+    let action = Some((cause, PlanAction::Install { release: release(1), waits_for: hook.or(turn) }));
+    let plan = Plan { offered: None, gates: Vec::new(), verdict: PlanVerdict::Blocked, action };
+    subscription.carry_out(plan, String::new, None, now);
     steps(subscription)
 }
 
 /// The program says no at the time 1, and may say until when.
 fn refuse(subscription: &mut Subscription, until: Option<u32>) {
     let (since, until) = (at(1).wall, until.map(|until| at(until).wall));
-    subscription.consented(
+    subscription.hook_ended(
         "t1",
         Err(HookDeferral { reason: "it ended with status 75".to_owned(), since, until }),
         1_000,
@@ -82,7 +75,7 @@ fn a_program_is_asked_until_it_says_yes() {
     assert!(plan(&mut subscription, &Ok(()), at(99)).is_empty());
     assert!(subscription.reason.contains("says not now (it ended with status 75)"), "{}", subscription.reason);
     assert_eq!(plan(&mut subscription, &Ok(()), at(100)), ["ask"]);
-    subscription.consented("t1", Ok(()), 101_000);
+    subscription.hook_ended("t1", Ok(()), 101_000);
     assert_eq!(plan(&mut subscription, &Ok(()), at(101)), ["switch"]);
 }
 
@@ -109,32 +102,27 @@ fn a_machine_asks_for_its_turn_only_if_nobody_there_minds() {
     let not_yet = Err("it is the turn of web-1".to_owned());
     assert_eq!(plan(&mut subscription, &not_yet, at(0)), ["ask"]);
     assert_eq!(subscription.needs_turn(), None);
-    subscription.consented("t1", Ok(()), 1_000);
+    subscription.hook_ended("t1", Ok(()), 1_000);
     assert!(plan(&mut subscription, &not_yet, at(2)).is_empty());
     assert_eq!(subscription.needs_turn(), Some((&Version::new(1, 1, 0), false)));
     assert_eq!(plan(&mut subscription, &not_yet, at(16)), ["ask"], "somebody may have come meanwhile");
-    subscription.consented("t1", Ok(()), 16_000);
+    subscription.hook_ended("t1", Ok(()), 16_000);
     assert_eq!(plan(&mut subscription, &Ok(()), at(17)), ["switch"]);
     assert_eq!(subscription.needs_turn(), Some((&Version::new(1, 1, 0), true)));
 }
 
 #[test]
-fn the_first_install_disturbs_nobody() {
-    let mut subscription = unpacked(None, Some(ask()), false);
-    assert_eq!(steps(&mut subscription), ["switch"]);
-}
-
-#[test]
-fn what_takes_the_place_of_another_product_starts_when_that_is_gone() {
+fn what_takes_the_place_of_another_product_starts_when_that_is_stopped() {
     let mut subscription = unpacked(None, Some(ask()), true);
-    subscription.replaces = true;
+    let old = Predecessor { product: "old".parse().expect("a name"), hold: None, is_stopped: false };
+    subscription.predecessor = Some(old.clone());
     assert_eq!(plan(&mut subscription, &Ok(()), at(0)), ["ask"], "somebody may use the other one");
-    subscription.consented("t1", Ok(()), 1_000);
+    subscription.hook_ended("t1", Ok(()), 1_000);
     assert!(plan(&mut subscription, &Err("it is the turn of web-1".to_owned()), at(1)).is_empty());
-    assert!(!subscription.may_take_the_place());
+    assert!(!subscription.is_taking_over());
     assert!(plan(&mut subscription, &Ok(()), at(2)).is_empty());
-    assert!(subscription.may_take_the_place());
-    subscription.replaces = false;
+    assert!(subscription.is_taking_over());
+    subscription.predecessor = Some(Predecessor { is_stopped: true, ..old });
     assert_eq!(plan(&mut subscription, &Ok(()), at(3)), ["switch"]);
 }
 

@@ -1,4 +1,4 @@
-//! What a seed hears of an install: it follows from the lines of the journal.
+//! The reports of installs to a seed, derived from journal entries.
 //!
 //! A failure is held against the release that was tried, never against the release that came back.
 
@@ -7,23 +7,23 @@ use updraft_protocol::time::UtcTime;
 
 use crate::io::{EventKind, InstallDirection, InstallState, JournalEntry};
 
-/// What a line tells; most tell nothing. One that does not say which release failed tells nothing either: better no vote than
-/// one against another release.
-pub(super) fn told(line: &JournalEntry) -> Option<InstallReport> {
-    let (outcome, release, text) = match &line.outcome {
-        None if line.state == InstallState::Armed && line.attempts == 1 => {
-            let to = line.to.as_ref()?;
+/// The report that follows from a journal entry; most entries have none. An entry that does not say which release failed
+/// has none either: better no vote than one against another release.
+pub(super) fn of(entry: &JournalEntry) -> Option<InstallReport> {
+    let (outcome, release, text) = match &entry.outcome {
+        None if entry.state == InstallState::Armed && entry.attempts == 1 => {
+            let to = entry.to.as_ref()?;
             (InstallOutcome::Began, to, format!("unpacked to releases/{}", to.release_dir))
         }
         None => return None,
         Some(end) => {
             let (outcome, release) = match end.kind {
-                EventKind::Installed => (InstallOutcome::Installed, &line.to),
-                EventKind::InstallFailed if line.direction.is_rollback() => (InstallOutcome::Failed, &line.from),
-                EventKind::InstallFailed => (InstallOutcome::Failed, &line.to),
-                // Otherwise it failed, and that was told.
-                EventKind::RolledBack if line.direction == InstallDirection::BackByOperator => {
-                    (InstallOutcome::RolledBack, &line.from)
+                EventKind::Installed => (InstallOutcome::Installed, &entry.to),
+                EventKind::InstallFailed if entry.direction.is_rollback() => (InstallOutcome::Failed, &entry.from),
+                EventKind::InstallFailed => (InstallOutcome::Failed, &entry.to),
+                // Otherwise it failed, and that was reported.
+                EventKind::RolledBack if entry.direction == InstallDirection::BackByOperator => {
+                    (InstallOutcome::RolledBack, &entry.from)
                 }
                 _ => return None,
             };
@@ -31,8 +31,8 @@ pub(super) fn told(line: &JournalEntry) -> Option<InstallReport> {
         }
     };
     Some(InstallReport {
-        // The name of an attempt begins with a random number.
-        number: line.transaction.get(..16).and_then(|name| u64::from_str_radix(name, 16).ok()).unwrap_or(0),
+        // The id of an attempt begins with a random number.
+        number: entry.transaction.get(..16).and_then(|name| u64::from_str_radix(name, 16).ok()).unwrap_or(0),
         version: release.version.clone(),
         artifact: release.artifact,
         outcome,
@@ -55,8 +55,8 @@ mod tests {
         InstalledRelease { release_dir: format!("{version}-x"), version, artifact }
     }
 
-    /// A line of an attempt from 1.0.0 to 1.1.0, or of the way back.
-    fn line(state: InstallState, direction: InstallDirection, kind: Option<EventKind>) -> JournalEntry {
+    /// A entry of an attempt from 1.0.0 to 1.1.0, or of its rollback.
+    fn entry(state: InstallState, direction: InstallDirection, kind: Option<EventKind>) -> JournalEntry {
         let (from, to) = if direction.is_rollback() { (release(1), release(0)) } else { (release(0), release(1)) };
         let outcome = kind.map(|kind| AttemptOutcome {
             kind,
@@ -66,26 +66,24 @@ mod tests {
             quarantine: None,
         });
         JournalEntry {
-            directory: "/opt/app".to_owned(),
-            product: "app".parse().expect("a name"),
-            state,
-            transaction: "00000000000000ff-back-1".to_owned(),
             from: Some(from),
             to: Some(to),
             attempts: 1,
             direction,
-            remaining_ms: None,
-            reason: None,
-            last: None,
-            results: Vec::new(),
             outcome,
+            ..JournalEntry::new(
+                "/opt/app".to_owned(),
+                "app".parse().expect("a name"),
+                state,
+                "00000000000000ff-back-1".to_owned(),
+            )
         }
     }
 
     #[test]
     fn every_outcome_is_about_the_release_that_was_tried() {
         let end = |state, direction, kind| {
-            told(&line(state, direction, Some(kind))).map(|told| (told.number, told.outcome, told.artifact))
+            of(&entry(state, direction, Some(kind))).map(|report| (report.number, report.outcome, report.artifact))
         };
         let cases = [
             (InstallState::Committed, InstallDirection::Forward, EventKind::Installed, InstallOutcome::Installed),
@@ -113,17 +111,17 @@ mod tests {
     }
 
     #[test]
-    fn a_beginning_is_told_once_and_steps_are_not() {
-        let began = told(&line(InstallState::Armed, InstallDirection::Forward, None)).expect("told");
+    fn a_beginning_is_reported_once_and_steps_are_not() {
+        let began = of(&entry(InstallState::Armed, InstallDirection::Forward, None)).expect("reported");
         assert_eq!((began.outcome, began.artifact), (InstallOutcome::Began, release(1).artifact));
         for state in [InstallState::Switched, InstallState::Probation, InstallState::RollingBack] {
-            assert_eq!(told(&line(state, InstallDirection::Forward, None)), None, "{state:?}");
+            assert_eq!(of(&entry(state, InstallDirection::Forward, None)), None, "{state:?}");
         }
     }
 
     #[test]
     fn where_nobody_knows_what_was_left_nothing_is_held_against_what_came_back() {
-        let lost = line(InstallState::RollingBack, InstallDirection::Back, Some(EventKind::InstallFailed));
-        assert_eq!(told(&JournalEntry { from: None, ..lost }), None);
+        let lost = entry(InstallState::RollingBack, InstallDirection::Back, Some(EventKind::InstallFailed));
+        assert_eq!(of(&JournalEntry { from: None, ..lost }), None);
     }
 }
