@@ -302,14 +302,16 @@ impl ChannelPolicy {
         self.is_active(offer) && self.is_complete(offer, now) && (has_passed || is_presumed)
     }
 
-    /// Whether the channel has only ever offered one release, which so has nothing to protect.
-    pub fn is_first_release(&self) -> bool {
-        self.offers.len() == 1 && self.past.is_empty()
+    /// Whether an offer is the first release of the channel, which has nothing to protect.
+    pub fn is_first_release(&self, offer: &Offer) -> bool {
+        let oldest = self.offers.first().map(|oldest| &oldest.version);
+        oldest.into_iter().chain(self.past.keys().next()).all(|version| *version >= offer.version)
     }
 
-    /// Whether the last change of the list was a rollback to the newest offer.
+    /// Whether the last change of the list was a rollback to the newest offer, which machines may still install.
     pub fn is_rolled_back(&self) -> bool {
-        self.offers.last().is_some_and(|offer| offer.allows_downgrade && self.recalled.last() > Some(&offer.version))
+        let target = self.offers.last().filter(|offer| offer.allows_downgrade && self.is_active(offer));
+        target.is_some_and(|offer| self.recalled.last() > Some(&offer.version))
     }
 
     /// The last known good release before the newest offer: the target of a rollback. `None` after a rollback, so that

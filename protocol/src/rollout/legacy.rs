@@ -2,7 +2,7 @@
 //!
 //! 0.1.0 knows one release for each channel. So the file has a projection of the offers at its top level, which never
 //! offers a machine more than the list does, and the list in the field `rollouts`, which a seed with 0.1.0 preserves
-//! without reading it. A digest shows whether such a seed has changed the projection. If so, the projection holds.
+//! without reading it. A digest shows whether such a seed has changed the projection. If so, its changes hold.
 
 use semver::Version;
 use serde::{Deserialize, Serialize};
@@ -10,8 +10,8 @@ use serde_json::{Map, Value};
 
 use super::schedule::StageTime;
 use super::{
-    ChannelPause, ChannelPolicy, MachineSelector, Offer, PastOffer, PolicyError, RolloutSchedule, RolloutStage,
-    StageTarget, check_count,
+    ChannelPause, ChannelPolicy, MAX_OFFERS, MachineSelector, Offer, PastOffer, PolicyError, RolloutSchedule,
+    RolloutStage, StageTarget, check_count,
 };
 use crate::canonical::{self, is_default};
 use crate::digest::Digest;
@@ -153,75 +153,94 @@ impl TimedRollout {
 }
 
 impl ReleasePointer {
-    fn to(policy: &ChannelPolicy, offer: Option<&Offer>, previous: Option<&Version>) -> Self {
-        let (pause, halt_reason) = (policy.pause.as_ref(), offer.and_then(|offer| offer.halt_reason.as_ref()));
+    /// A pointer to the newest offer.
+    fn new(policy: &ChannelPolicy, previous: Option<&Version>) -> Self {
+        let pause = policy.pause.as_ref();
         let pointer = Self {
-            paused: pause.is_some() || halt_reason.is_some(),
-            pause_reason: halt_reason.or(pause.and_then(|pause| pause.reason.as_ref())).cloned(),
+            paused: pause.is_some(),
+            pause_reason: pause.and_then(|pause| pause.reason.clone()),
             paused_at: pause.map(|pause| pause.since),
-            is_halted: halt_reason.is_some(),
             previous: previous.cloned(),
             ..Self::default()
         };
-        let Some(offer) = offer else { return pointer };
-        let is_newest = policy.newest_version() == Some(&offer.version);
-        let is_below_recall = is_newest && policy.recalled.last() > Some(&offer.version);
+        let Some(offer) = policy.offers.last() else { return pointer };
+        let is_below_recall = policy.recalled.last() > Some(&offer.version);
         Self {
             version: Some(offer.version.clone()),
             rollout: TimedRollout::of(policy, offer),
             since: Some(offer.since),
             resumed_at: offer.resumed_at,
             allow_downgrade_to: (offer.allows_downgrade || is_below_recall).then(|| offer.version.clone()),
-            is_urgent: is_newest && policy.is_rolled_back(),
+            is_halted: offer.halt_reason.is_some(),
+            is_urgent: policy.is_rolled_back(),
             ..pointer
         }
     }
 
-    /// The fields that responses of the local API keep. They describe the newest offer, and show its halt as a pause.
+    /// The fields that responses of the local API keep. They show a halt of the newest offer as a pause.
     pub fn for_api(policy: &ChannelPolicy, now: UtcTime) -> Self {
-        Self::to(policy, policy.offers.last(), policy.rollback_target(now))
+        let pointer = Self::new(policy, policy.rollback_target(now));
+        let halt_reason = policy.offers.last().and_then(|offer| offer.halt_reason.clone());
+        Self {
+            paused: pointer.paused || pointer.is_halted,
+            pause_reason: halt_reason.or(pointer.pause_reason),
+            ..pointer
+        }
     }
 
-    /// The projection for nodes with 0.1.0.
+    /// The projection for nodes with 0.1.0. A halted offer reaches nobody, so that they follow `previous`.
     fn for_nodes(policy: &ChannelPolicy) -> Self {
-        let head = projected(policy);
-        let mut older =
-            policy.offers.iter().rev().filter(|offer| head.is_some_and(|head| offer.version < head.version));
         let is_for_all = |offer: &&Offer| match policy.pause {
             Some(_) => policy.is_good(offer, EPOCH),
             None => policy.is_active(offer) && policy.is_complete(offer, EPOCH),
         };
-        Self::to(policy, head, older.find(is_for_all).map(|offer| &offer.version))
+        let mut pointer =
+            Self::new(policy, policy.offers.iter().rev().skip(1).find(is_for_all).map(|offer| &offer.version));
+        if pointer.is_halted {
+            pointer.rollout =
+                TimedRollout { stages: vec![PercentStage { percent: 0, at: EPOCH }], ..TimedRollout::default() };
+        }
+        pointer
     }
 
     fn digest(&self) -> Value {
         Digest::of(&canonical::encode(&canonical::value_of(self))).short().into()
     }
 
-    /// Replaces the offers of `policy` by the one or two that the pointer means.
-    ///
-    /// # Errors
-    ///
-    /// If the pointer has too many stages, or they are out of order.
-    pub fn replace_offers(self, policy: &mut ChannelPolicy) -> Result<(), PolicyError> {
-        let halted = std::mem::take(&mut policy.offers).into_iter().filter(|offer| offer.halt_reason.is_some());
-        policy.past.extend(halted.map(|offer| (offer.version, PastOffer::Halted)));
+    /// Applies to `policy` what a seed with 0.1.0 has written.
+    fn apply_to(self, policy: &mut ChannelPolicy) -> Result<(), PolicyError> {
+        let before = Self::for_nodes(policy);
         let since = self.since.unwrap_or(EPOCH);
         // A pause without a time did not stop the clock.
         let paused_at = self.paused_at.unwrap_or(since.max(self.rollout.start));
         policy.pause = self.paused.then_some(ChannelPause { since: paused_at, reason: self.pause_reason });
-        policy.has_reports = false;
         let Some(version) = self.version else { return Ok(()) };
-        let previous = self.previous.filter(|previous| *previous < version);
-        policy.offers.extend(previous.map(|version| Offer { passed_at: Some(since), ..Offer::to_all(version, since) }));
         let allows_downgrade = self.allow_downgrade_to.as_ref() == Some(&version);
-        let offer = self.rollout.into_offer(version)?;
-        policy.offers.push(Offer { since, resumed_at: self.resumed_at, allows_downgrade, ..offer });
-        policy.catch_up(if self.paused { paused_at } else { EPOCH });
-        if let Some((pause, offer)) = policy.pause.take_if(|_| self.is_halted).zip(policy.offers.last_mut()) {
-            offer.halt_reason = Some(pause.reason.unwrap_or_default());
+        if (Some(&version), self.since, &self.rollout) != (before.version.as_ref(), before.since, &before.rollout) {
+            // Such a seed opens no stage. So the channel advances by the clock, and older rollouts end.
+            for offer in std::mem::take(&mut policy.offers) {
+                if offer.halt_reason.is_some() {
+                    policy.past.insert(offer.version, PastOffer::Halted);
+                } else if offer.version < version && policy.is_complete(&offer, EPOCH) {
+                    policy.offers.push(offer);
+                }
+            }
+            policy.has_reports = false;
+            let is_next = |previous: &Version| *previous < version && Some(previous) > policy.newest_version();
+            let previous = self.previous.filter(|previous| is_next(previous) && !policy.is_halted(previous));
+            policy
+                .offers
+                .extend(previous.map(|version| Offer { passed_at: Some(since), ..Offer::to_all(version, EPOCH) }));
+            policy.offers.push(Offer { since, ..self.rollout.into_offer(version)? });
+            policy.offers.drain(..policy.offers.len().saturating_sub(MAX_OFFERS));
+            policy.past.retain(|version, _| policy.offers.iter().all(|offer| offer.version != *version));
+            policy.catch_up(if self.paused { paused_at } else { EPOCH });
         }
-        policy.past.retain(|version, _| policy.offers.iter().all(|offer| offer.version != *version));
+        let Some(offer) = policy.offers.last_mut() else { return Ok(()) };
+        (offer.resumed_at, offer.allows_downgrade) = (self.resumed_at, allows_downgrade);
+        if self.is_halted && offer.halt_reason.is_none() {
+            offer.halt_reason = Some(policy.pause.take().and_then(|pause| pause.reason).unwrap_or_default());
+        }
         Ok(())
     }
 }
@@ -234,11 +253,6 @@ pub fn open_labels(policy: &ChannelPolicy, offer: &Offer, now: UtcTime) -> Vec<L
     labels
 }
 
-/// The offer that nodes with 0.1.0 follow.
-fn projected(policy: &ChannelPolicy) -> Option<&Offer> {
-    policy.offers.iter().rev().find(|offer| policy.is_active(offer)).or(policy.offers.last())
-}
-
 /// A plan without the stages that 0.1.0 cannot read.
 fn projected_plan(plan: &RolloutSchedule) -> RolloutSchedule {
     let is_simple = |(to, _): &&(StageTarget, StageTime)| !to.selector().is_some_and(MachineSelector::is_compound);
@@ -247,12 +261,19 @@ fn projected_plan(plan: &RolloutSchedule) -> RolloutSchedule {
 }
 
 /// The index of the stage of `offer` in which the machine with `status` installs; `None` if there is none. A machine
-/// with 0.1.0 sees only the projection.
-pub fn stage_of(policy: &ChannelPolicy, offer: &Offer, percentile: u16, status: &NodeStatus) -> Option<usize> {
+/// with 0.1.0 sees only the newest offer, and others when they are open to all. One that `has_tried` the offer keeps
+/// its stage, so that its result counts.
+pub fn stage_of(
+    policy: &ChannelPolicy,
+    offer: &Offer,
+    percentile: u16,
+    status: &NodeStatus,
+    has_tried: bool,
+) -> Option<usize> {
     if status.platform.is_some() {
         return offer.stage_of(percentile, &status.labels);
     }
-    let is_projected = projected(policy).is_some_and(|head| head.version <= offer.version);
+    let is_projected = has_tried || policy.newest_version() == Some(&offer.version);
     offer.stages.iter().position(|stage| match &stage.to {
         StageTarget::Percent(100) => true,
         StageTarget::Percent(_) => is_projected && stage.to.includes(percentile, &Labels::new()),
@@ -306,7 +327,7 @@ pub(super) fn read(file: Value) -> Result<ChannelPolicy, PolicyError> {
         ..top
     };
     if !is_unchanged {
-        pointer.replace_offers(&mut policy)?;
+        pointer.apply_to(&mut policy)?;
     }
     Ok(policy)
 }

@@ -115,8 +115,11 @@ fn a_policy_has_the_published_form() {
 #[test]
 fn machines_with_0_1_0_are_not_offered_a_halted_release() {
     let file = file_of(&policy([good(1), halted(2)]));
-    assert_eq!((&file["version"], &file["paused"]), (&json!("1.1.0"), &json!(false)));
-    assert_eq!(file_of(&policy([halted(2)]))["paused"], true);
+    assert_eq!(
+        (&file["version"], &file["previous"], &file["is_halted"]),
+        (&json!("1.2.0"), &json!("1.1.0"), &json!(true))
+    );
+    assert_eq!((&file["rollout"]["stages"][0]["percent"], &file["rollout"]["labels"]), (&json!(0), &Value::Null));
 }
 
 #[test]
@@ -131,7 +134,10 @@ fn machines_with_0_1_0_match_no_compound_selector() {
     assert_eq!(parse(&file).as_ref(), Ok(&policy));
     let old = NodeStatus { labels: ring("lab"), ..NodeStatus::default() };
     let new = NodeStatus { platform: Some(crate::names::Platform::any()), ..old.clone() };
-    assert_eq!([old, new].map(|status| legacy::stage_of(&policy, &policy.offers[0], 0, &status)), [Some(1), Some(0)]);
+    assert_eq!(
+        [old, new].map(|status| legacy::stage_of(&policy, &policy.offers[0], 0, &status, false)),
+        [Some(1), Some(0)]
+    );
 }
 
 /// A file as 0.1.0 wrote it, a day into a rollout.
@@ -149,8 +155,9 @@ fn file_of_0_1_0() -> Value {
 #[test]
 fn a_file_of_0_1_0_is_two_offers_that_advance_by_the_clock() {
     let mut file = file_of_0_1_0();
+    let previous = Offer { since: UtcTime::EPOCH, opened_at: UtcTime::EPOCH, ..good(1) };
     let expected =
-        ChannelPolicy { plan: PLAN.parse().ok(), has_reports: false, ..policy([good(1), offer(2, PLAN, 0)]) };
+        ChannelPolicy { plan: PLAN.parse().ok(), has_reports: false, ..policy([previous, offer(2, PLAN, 0)]) };
     assert_eq!(parse(&file).as_ref(), Ok(&expected));
     assert_eq!(file_of(&expected)["rollout"], file["rollout"]);
 
@@ -164,13 +171,15 @@ fn a_file_of_0_1_0_is_two_offers_that_advance_by_the_clock() {
 
 #[test]
 fn a_change_by_a_seed_with_0_1_0_holds() {
-    let before = policy([good(0), good(1), halted(2)]);
+    let before = policy([good(0), Offer::to_all(v(1), at(0)), halted(2), offer(3, PLAN, 2), offer(4, PLAN, 1)]);
     let mut file = file_of(&before);
-    file["yanked"] = json!(["0.9.0"]);
-    assert_eq!(parse(&file).expect("a policy").offers, before.offers, "the pointer is as it was");
-    (file["previous"], file["version"]) = (json!("1.1.0"), json!("1.3.0"));
+    (file["paused"], file["paused_at"]) = (json!(true), json!(at(5)));
+    let pause = Some(ChannelPause { since: at(5), reason: None });
+    assert_eq!(parse(&file), Ok(ChannelPolicy { pause, ..before.clone() }), "a pause keeps the rollouts");
+    file["version"] = json!("1.5.0");
     let found = parse(&file).expect("a policy");
-    assert_eq!(found.offers.iter().map(|offer| offer.version.minor).collect::<Vec<_>>(), [1, 3]);
+    assert!(found.advances_by_clock() && found.offers[..2] == before.offers[..2]);
+    assert_eq!(found.offers.iter().map(|offer| offer.version.minor).collect::<Vec<_>>(), [0, 1, 5]);
     assert!(found.is_halted(&v(2)));
 }
 

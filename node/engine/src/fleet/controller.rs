@@ -90,7 +90,7 @@ impl OfferResults<'_> {
             CohortResults { failed, ended, machines: count(|_| true) }
         };
         // One machine does not halt the first release, because it may just be set up wrongly.
-        let is_first = self.policy.is_first_release();
+        let is_first = self.policy.is_first_release(self.offer);
         let builds = self.builds().into_iter().map(|build| {
             let results = cohort(&|share| share.build == build && share.weight >= ResultWeight::Known);
             CohortResults { machines: if is_first { u64::MAX } else { results.machines }, ..results }
@@ -149,19 +149,23 @@ impl OfferResults<'_> {
         self.open() > 0 && self.builds().into_iter().all(is_proved) && (has_success || !needs_success)
     }
 
+    /// Whether the failure rate is at the limit, however few results there are. A proven offer never is.
+    fn is_failing(&self) -> bool {
+        // Voters are a sample, which says little before it has enough results.
+        let max_reports = |cohort: &CohortResults| if cohort.machines == u64::MAX { u64::MAX } else { 1 };
+        self.reached_limit(max_reports).is_some() && !self.is_proven()
+    }
+
     /// The state of the rollout.
     pub fn condition(&self) -> OfferCondition {
         let (policy, offer, open) = (self.policy, self.offer, self.open());
-        // Voters are a sample, which says little before it has enough results.
-        let is_failing =
-            || self.reached_limit(|cohort| if cohort.machines == u64::MAX { u64::MAX } else { 1 }).is_some();
         match policy.due_at(offer, open) {
             _ if policy.yanked.contains(&offer.version) => OfferCondition::Yanked,
             _ if offer.halt_reason.is_some() => OfferCondition::Halted,
             _ if policy.is_good(offer, self.now) => OfferCondition::Good,
             _ if policy.pause.is_some() => OfferCondition::Paused,
             Some(until) if policy.advances_by_clock() || open == 0 => OfferCondition::Soaking { until },
-            _ if is_failing() => OfferCondition::Failing,
+            _ if self.is_failing() => OfferCondition::Failing,
             Some(until) => OfferCondition::Soaking { until },
             None if open == 1 && self.in_stage(|_| true) == 0 && policy.has_reports => OfferCondition::NoCanary,
             None if open == offer.stages.len() && !policy.is_complete(offer, self.now) => OfferCondition::AwaitsStages,
@@ -174,7 +178,7 @@ impl OfferResults<'_> {
     fn lacks_canary(&self) -> Option<bool> {
         let is_first = self.open() == 1 && self.offer.passed_at.is_none() && !self.policy.advances_by_clock();
         // A superseded release needs no further canary.
-        let is_newest = self.policy.offers.iter().rfind(|offer| self.policy.is_active(offer)) == Some(self.offer);
+        let is_newest = self.policy.newest_version() == Some(&self.offer.version);
         self.offer.stages.first()?.to.percent().filter(|_| is_first && is_newest)?;
         let (machines, is_idle) =
             (self.in_stage(|_| true), |share: OfferShare| share.progress <= MachineProgress::Deferred);
@@ -197,10 +201,11 @@ pub(crate) fn progress(
     let basis = &count.rules.as_ref()?.policy;
     let (mut next, mut changes) = (ChannelPolicy::clone(basis), Vec::new());
     next.catch_up(now);
-    if next.has_reports != (count.reporters > 0) {
-        next.has_reports = count.reporters > 0;
-        changes
-            .push(if next.has_reports { "machines report results" } else { "no machine reports any more" }.to_owned());
+    // When the last machine has gone, the clock must not open the stages that have waited for it.
+    let is_under_way = |offer: &Offer| next.is_active(offer) && !next.is_good(offer, now);
+    let has_reports = count.reporters > 0 || (!next.advances_by_clock() && next.offers.iter().any(is_under_way));
+    if std::mem::replace(&mut next.has_reports, has_reports) != has_reports {
+        changes.push(if has_reports { "machines report results" } else { "no machine reports any more" }.to_owned());
     }
     for (index, tally) in count.offers.iter().enumerate() {
         let results = OfferResults { policy: &next, offer: &next.offers[index], tally, now };
@@ -220,6 +225,11 @@ pub(crate) fn progress(
             if std::mem::replace(&mut offer.stages[0].to, widened.clone()) != widened {
                 changes.push(format!("{version}: stage 1 is widened to {percent} %, so that it has a machine"));
             }
+        } else if open == offer.stages.len() && results.is_failing() {
+            // A release that fails on too many machines is no rollback target, although it has worked on one.
+            changes.extend(
+                offer.passed_at.take().map(|_| format!("{version} is not good any more: too many machines fail")),
+            );
         } else if offer.passed_at.is_none() && next.has_reports && results.has_passed() {
             // By the clock, only the last stage needs a result.
             if !next.advances_by_clock() || open == offer.stages.len() {

@@ -97,10 +97,18 @@ fn has_left(node: &NodeRecord, now: UtcTime) -> bool {
 }
 
 /// Combines the results that a machine reports in `record` with those that the seed has `known`. A machine with 0.1.0
-/// reports only its last attempt. Results stay while an offer of the channel can need them.
+/// reports only its last attempt. Successes stay while their release is offered.
 fn merge_results(record: &mut ProductRecord, known: &[InstallResult], policy: Option<&ChannelPolicy>, now: UtcTime) {
     let (mut results, last) = (known.to_vec(), record.last.as_ref());
+    // A failure stays, or it would count as new if its release is offered again.
+    let is_needed = |result: &InstallResult| {
+        result.has_failed || policy.is_none_or(|policy| policy.offer(&result.version).is_some())
+    };
     for result in std::mem::take(&mut record.results).into_iter().chain(last.and_then(InstallResult::of)) {
+        if !is_needed(&result) {
+            results.retain(|other| other.version != result.version);
+            continue;
+        }
         let attempt = |result: &InstallResult| (result.version.clone(), result.number, result.has_failed);
         if results.iter().all(|other| attempt(other) != attempt(&result)) {
             let report =
@@ -110,8 +118,7 @@ fn merge_results(record: &mut ProductRecord, known: &[InstallResult], policy: Op
                 .record_in(&mut results);
         }
     }
-    let is_offered = |result: &InstallResult| policy.is_none_or(|policy| policy.offer(&result.version).is_some());
-    results.retain(|result| is_offered(result) || Some(&result.version) > record.runs.as_ref());
+    results.retain(is_needed);
     results.shrink_to_fit();
     record.results = results;
 }

@@ -198,11 +198,11 @@ impl ChannelRules {
             let needs_percentile =
                 offer.stages.iter().any(|stage| stage.to.percent().is_some_and(|percent| percent < 100));
             let percentile = if needs_percentile { percentile_of(&build.artifact, machine.peer.as_bytes()) } else { 0 };
-            legacy::stage_of(&self.policy, offer, percentile, &node.status)
+            legacy::stage_of(&self.policy, offer, percentile, &node.status, progress > MachineProgress::Deferred)
         };
         let is_new = node.first_seen > offer.since;
         let weight = match node.may_vote_since {
-            _ if is_new && self.policy.is_first_release() => ResultWeight::Newcomer,
+            _ if is_new && self.policy.is_first_release(offer) => ResultWeight::Newcomer,
             Some(_) => ResultWeight::Voter,
             None if is_new => ResultWeight::Newcomer,
             None => ResultWeight::Known,

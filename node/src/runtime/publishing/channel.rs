@@ -98,6 +98,7 @@ pub(crate) fn sign(
 impl CallHandler {
     /// Changes the policy of a channel, or only reports the effect in a dry run.
     pub(crate) async fn change_channel(&self, request: ChannelRequest) -> CallResult {
+        let mut unsigned = None;
         if matches!(request.change, Change::Back { .. }) {
             // The target depends on results that may have arrived since the seed last signed any.
             let followed = (request.product.clone(), request.channel.clone());
@@ -105,7 +106,8 @@ impl CallHandler {
                 runtime.engine.count_machines(runtime.now());
                 runtime.engine.rollout_progress(&followed, runtime.now())
             });
-            if let Some(progress) = querying.await? {
+            unsigned = querying.await?;
+            if let Some(progress) = unsigned.take_if(|_| !request.dry_run) {
                 let (product, channel) = (request.product.clone(), request.channel.clone());
                 // If the seed cannot sign, the rollback itself says why.
                 let _ = self.event_loop.sign_progress(product, channel, Box::new(progress)).await;
@@ -120,6 +122,10 @@ impl CallHandler {
         let (view, affected, warnings) = querying.await??;
         let mut changed = if request.dry_run {
             let keys = self.event_loop.storage.keys.clone();
+            let mut view = CatalogView::clone(&view);
+            view.channels.extend(
+                unsigned.map(|progress| ((request.product.clone(), request.channel.clone()), progress.next.into())),
+            );
             let planning = blocking(move || {
                 plan(&request, &view, &keys, wall_clock()).map(|changed| changed_view(&request, changed, &view, None))
             });

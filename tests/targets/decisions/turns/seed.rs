@@ -201,9 +201,13 @@ fn after_a_resume_a_machine_that_fails_counts_beside_those_on_which_the_release_
 }
 
 #[test]
-fn no_turn_is_granted_for_an_update_while_the_channel_is_paused() {
+fn no_turn_is_granted_for_an_update_in_a_pause_or_a_halt() {
     let pause = Some(ChannelPause { since: UtcTime::EPOCH, reason: None });
-    assert!(TurnSeed::new(ChannelPolicy { pause, ..open() }).request(1).is_err());
+    let mut halted = open();
+    halted.offers[0].halt_reason = Some(String::new());
+    for policy in [ChannelPolicy { pause, ..open() }, halted] {
+        assert!(TurnSeed::new(policy).request(1).is_err());
+    }
 }
 
 #[test]

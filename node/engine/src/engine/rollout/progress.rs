@@ -71,7 +71,12 @@ impl Engine {
             }
             let candidates =
                 self.shares(followed, index, now).filter(|(_, share)| share.is_connected || !must_be_connected);
-            candidates.filter_map(|(machine, _)| rules.percentile(index, machine)).min()
+            // The first of many new machines would widen the stage far more than the others need.
+            let is_settled = |(machine, _): &(ChannelFollower<'_>, _)| {
+                let known_s = u64::try_from(now.wall.seconds_since(machine.node.first_seen)).unwrap_or(0);
+                machine.node.first_seen <= rules.policy.offers[index].since || known_s >= RECONNECT_GRACE_MS / 1_000
+            };
+            candidates.filter(is_settled).filter_map(|(machine, _)| rules.percentile(index, machine)).min()
         };
         controller::progress(count, lowest_percentile, now.wall)
     }
@@ -171,9 +176,12 @@ fn stall_timeout_s(results: &OfferResults<'_>) -> Option<u64> {
     let next = results.offer.stages.get(results.open())?;
     let is_newest = results.policy.newest_version() == Some(&results.offer.version);
     match results.condition() {
-        // A percentage is widened, and the canaries of an older offer may have a newer release.
-        OfferCondition::NoCanary => (is_newest && results.offer.stages[0].to.selector().is_some()).then_some(0),
-        OfferCondition::AwaitsSuccess | OfferCondition::Failing => Some(next.delay_s.max(MIN_SOAK_TIME_S)),
+        // The canaries of an older offer may have a newer release.
+        OfferCondition::NoCanary if !is_newest => None,
+        OfferCondition::NoCanary if results.offer.stages[0].to.selector().is_some() => Some(0),
+        OfferCondition::NoCanary | OfferCondition::AwaitsSuccess | OfferCondition::Failing => {
+            Some(next.delay_s.max(MIN_SOAK_TIME_S))
+        }
         _ => None,
     }
 }

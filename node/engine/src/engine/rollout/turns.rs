@@ -281,6 +281,11 @@ impl Engine {
         if policy.is_some_and(|policy| policy.pause.is_some()) && !is_recalled {
             return Err(format!("{name} is paused"));
         }
+        // The machine's metadata may be older than the seed's. A removal names the version that runs.
+        let is_withdrawn = policy.is_some_and(|policy| policy.is_halted(version) || policy.yanked.contains(version));
+        if is_withdrawn && runs != Some(Some(version)) {
+            return Err(format!("{name} does not offer {version} any more"));
+        }
         // The release may not have been the cause, so a machine on which it failed may retry.
         let is_retry = node.zip(offer).is_some_and(|(node, offer)| has_failed(node, followed, offer) == Some(true));
         let halt = policy.and_then(|policy| policy.halt).filter(|_| !is_retry && !is_recalled);

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use semver::Version;
 use updraft_protocol::names::{Channel, Platform};
 use updraft_protocol::node_status::{ClosedGate, NodeStatus, ProductRecord, parse_label};
-use updraft_protocol::outcome::{InstallOutcome, InstallReport};
+use updraft_protocol::outcome::{InstallOutcome, InstallReport, InstallResult};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::release::Release;
 use updraft_protocol::rollout::{AdvanceMode, ChannelPause};
@@ -351,6 +351,62 @@ fn a_machine_that_joins_during_a_rollout_counts() {
         fleet.wait(HOUR_S);
         assert_eq!((fleet.offer(1).open, fleet.policy.is_halted(&v(1))), (expected, expected == 1));
     }
+}
+
+#[test]
+fn a_second_release_does_not_halt_the_first_for_a_machine_that_was_set_up_wrongly() {
+    let mut fleet = TestFleet::new(0, 0);
+    let [works, fails] = ["shop", "shop"].map(|ring| fleet.join(ring));
+    fleet.report(works, 0, InstallOutcome::Installed);
+    fleet.report(fails, 0, InstallOutcome::Failed);
+    fleet.publish(1, PLAN);
+    fleet.wait(1);
+    assert_eq!(fleet.policy.rollback_target(fleet.now), Some(&v(0)));
+}
+
+#[test]
+fn the_failure_of_a_machine_with_0_1_0_counts_after_a_newer_release() {
+    let mut fleet = TestFleet::new(3, 1);
+    fleet.machines.iter_mut().for_each(|(status, _)| status.platform = None);
+    fleet.publish(1, PLAN);
+    fleet.report(0, 1, InstallOutcome::Installed);
+    fleet.report(1, 1, InstallOutcome::Failed);
+    fleet.wait(0);
+    fleet.publish(2, PLAN);
+    fleet.wait(2 * HOUR_S);
+    assert_eq!(fleet.offer(1).open, 1);
+}
+
+#[test]
+fn no_stage_opens_because_the_last_machine_has_gone() {
+    let mut fleet = TestFleet::new(1, 0);
+    fleet.publish(1, PLAN);
+    fleet.wait(2 * HOUR_S);
+    fleet.machines.clear();
+    assert_eq!(fleet.condition(), OfferCondition::NoCanary);
+}
+
+#[test]
+fn an_old_failure_does_not_count_when_its_release_is_offered_again() {
+    let mut fleet = TestFleet::new(0, 1);
+    fleet.report(0, 1, InstallOutcome::Failed);
+    let record = fleet.machines[0].0.products.entry(app()).or_default();
+    record.results.extend(record.last.as_ref().and_then(InstallResult::of));
+    fleet.report(0, 2, InstallOutcome::Installed);
+    fleet.wait(1);
+    fleet.publish(1, "100@now");
+    fleet.send(0);
+    assert_ne!(fleet.condition(), OfferCondition::Halted);
+}
+
+#[test]
+fn a_release_that_fails_on_most_machines_is_not_good() {
+    let mut fleet = TestFleet::new(0, 4);
+    fleet.publish(1, "100@now");
+    fleet.report(0, 1, InstallOutcome::Installed);
+    assert_eq!(fleet.condition(), OfferCondition::Good);
+    fleet.report(1, 1, InstallOutcome::Failed);
+    assert_eq!(fleet.condition(), OfferCondition::Failing);
 }
 
 proptest! {
