@@ -290,10 +290,13 @@ impl Subscription {
             outcome,
             ..JournalEntry::new(directory, self.spec.product.clone(), state, attempt.transaction.clone())
         };
-        match report::of(&entry) {
+        // A yank says nothing about the release on this machine, and can be undone.
+        match report::of(&entry).filter(|_| attempt.cause != InstallCause::YankRollback) {
             Some(report) => self.last = Some(report),
-            // A problem on the machine has ended the attempt. That says nothing about the release.
-            None if !state.is_uninterruptible() => _ = self.last.take_if(|last| last.outcome == InstallOutcome::Began),
+            // The attempt has ended without a result. A release that stays in place has still only begun.
+            None if !state.is_uninterruptible() && self.unproven.is_none() => {
+                self.last.take_if(|last| last.outcome == InstallOutcome::Began);
+            }
             None => {}
         }
         if let Some(result) = self.last.as_ref().and_then(InstallResult::of) {

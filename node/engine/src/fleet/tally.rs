@@ -239,7 +239,8 @@ impl ChannelRules {
         match result_of(record, offer).or_else(failed_step) {
             Some(result) if !result.has_failed => return Some(MachineProgress::Succeeded),
             Some(result) if !is_forgiven(offer, result.at) => return Some(MachineProgress::Failed),
-            _ if runs == Some(&offer.version) => return Some(MachineProgress::Succeeded),
+            // A release that was found in place runs before it has passed its probation.
+            _ if runs == Some(&offer.version) && began.is_none() => return Some(MachineProgress::Succeeded),
             Some(_) if began.is_none() => return Some(MachineProgress::Forgiven),
             _ => {}
         }

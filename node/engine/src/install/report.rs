@@ -15,6 +15,11 @@ pub(super) fn of(entry: &JournalEntry) -> Option<InstallReport> {
             let to = entry.to.as_ref()?;
             (InstallOutcome::Began, to, format!("unpacked to releases/{}", to.release_dir))
         }
+        // A release that was found in place begins with its probation.
+        None if entry.state == InstallState::Probation && entry.attempts == 0 => {
+            let to = entry.to.as_ref()?;
+            (InstallOutcome::Began, to, format!("found in releases/{}", to.release_dir))
+        }
         None => return None,
         Some(end) => {
             let (outcome, release) = match end.kind {
