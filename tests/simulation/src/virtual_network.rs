@@ -16,6 +16,7 @@ use updraft_protocol::meta::{MetaFile, MetaResponse};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::BlockRange;
 
+pub use self::disk_faults::InstallBackup;
 use self::runtime::RuntimeModel;
 pub use self::runtime::{Observation, ObservedEvent};
 use self::stored::{EngineStart, StoredState};
@@ -28,6 +29,7 @@ mod admission;
 mod assigned;
 mod channels;
 mod control;
+mod disk_faults;
 mod installs;
 mod members;
 mod runtime;

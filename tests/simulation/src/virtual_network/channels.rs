@@ -13,6 +13,7 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::Manifest;
 use updraft_protocol::meta::MetaFile;
 use updraft_protocol::names::Channel;
+use updraft_protocol::release::Release;
 use updraft_protocol::rollout::RolloutSchedule;
 
 use super::{StoreModel, VirtualNetwork};
@@ -22,7 +23,7 @@ use crate::repository::release;
 
 impl VirtualNetwork {
     /// The metadata that the seed builds on.
-    fn seed_view(&self) -> Arc<CatalogView> {
+    pub(super) fn seed_view(&self) -> Arc<CatalogView> {
         self.nodes[0].engine.catalog().expect("a seed has a set").clone()
     }
 
@@ -44,20 +45,20 @@ impl VirtualNetwork {
     /// # Panics
     /// If the seed refuses it.
     pub fn push(&mut self, version: &str, bytes: &[u8]) -> Digest {
-        self.push_with_rollout(version, bytes, None)
+        let (release, manifest) = release("app", version, bytes);
+        self.push_release(&release, manifest, None);
+        release.artifact
     }
 
-    /// Like [`VirtualNetwork::push`], but the release may have stages of its own.
-    pub fn push_with_rollout(&mut self, version: &str, bytes: &[u8], rollout: Option<&RolloutSchedule>) -> Digest {
-        let (release, manifest) = release("app", version, bytes);
+    /// Like [`VirtualNetwork::push`], for any build. The release may have stages of its own.
+    pub fn push_release(&mut self, release: &Release, manifest: Arc<Manifest>, rollout: Option<&RolloutSchedule>) {
         self.nodes[0].files.insert(MetaFile::Manifest { sha256: release.manifest.sha256 }, manifest.encode());
         self.pack(manifest);
         let (view, now, channel) = (self.seed_view(), self.wall(), Channel::stable());
-        let new = NewRelease { release: &release, patches: &[], channel: &channel, rollout };
+        let new = NewRelease { release, patches: &[], channel: &channel, rollout };
         let role = pushed::sign(&product(), Some(new), &[], &view, &self.keys, now).expect("signed in memory");
         let (signed, _) = pushed::accept(&role.push, &role.file, &view, &self.keys, now).expect("it may be published");
         self.apply_signed(signed);
-        release.artifact
     }
 
     /// An operator changes the channel.
@@ -80,8 +81,17 @@ impl VirtualNetwork {
         let changed = apply(&view, &product(), &channel, change, now)?;
         let mut draft = MetadataDraft::of(&view, now);
         draft.set_channel(&product(), &channel, &changed.policy);
+        if let Some(floor) = &changed.floor {
+            draft.raise_floor(&product(), floor);
+        }
         self.apply_signed(draft.sign(&self.keys).expect("signed in memory"));
         Ok(())
+    }
+
+    /// Whether the command line would ask its operator before it has a change signed.
+    pub fn needs_confirmation(&self, change: &Change) -> bool {
+        let changed = apply(&self.seed_view(), &product(), &Channel::stable(), change, self.wall());
+        changed.is_ok_and(|changed| changed.needs_confirmation)
     }
 
     /// Has the seed sign its current metadata again, as it does every few hours.

@@ -1,11 +1,13 @@
 //! Installs that take their time, may fail, and are continued after a restart.
 
 use semver::Version;
+use updraft_engine::EngineConfig;
 use updraft_engine::install::{Recovered, Subscription, SubscriptionSpec};
 use updraft_engine::io::{
-    Activation, ActivationSettings, AttemptOutcome, HealthPolicy, HealthProbe, HoldChange, Input, InstallEffect,
-    InstallResponse, JournalEntry, LiveSettings, StartMethod, TreeInspection,
+    Activation, ActivationSettings, AttemptOutcome, FailureCause, HealthPolicy, HealthProbe, HoldChange, Input,
+    InstallEffect, InstallResponse, JournalEntry, LiveSettings, StartMethod, StepFailure, TreeInspection,
 };
+use updraft_protocol::members::Terms;
 use updraft_protocol::node_status::Labels;
 
 use super::stored::StoredState;
@@ -78,6 +80,20 @@ impl VirtualNetwork {
         index
     }
 
+    /// Adds a node that puts each release on probation, and enrols with a ticket that has these claims.
+    pub fn add_configured(
+        &mut self,
+        repository: &TestRepository,
+        terms: &Terms,
+        configure: impl FnOnce(&mut EngineConfig),
+    ) -> usize {
+        let stored = StoredState { activation: with_probation(), ..StoredState::default() };
+        self.add_node_as(repository, stored, true, |config| {
+            config.ticket = Some(repository.ticket_with(terms, vec![address(0)]));
+            configure(config);
+        })
+    }
+
     /// Makes a node start and check the products that it subscribes to from now on.
     pub fn use_probation(&mut self, index: usize) {
         let activation = Some(Activation { starter: StartMethod::Unit("app.service".to_owned()), timeout_ms: 1_000 });
@@ -123,6 +139,10 @@ impl VirtualNetwork {
         let health =
             |version: &Version| if kept.unhealthy.contains(version) { Err("it is ill".to_owned()) } else { Ok(()) };
         let answer = match effect {
+            InstallEffect::Stage { transaction, .. } if kept.is_full => {
+                let failure = StepFailure { reason: "the disk is full".to_owned(), cause: FailureCause::NoSpace };
+                InstallResponse::Staged { transaction, result: Err(failure) }
+            }
             InstallEffect::Stage { transaction, .. } => InstallResponse::Staged { transaction, result: Ok(None) },
             InstallEffect::RunHook { transaction, .. } => {
                 InstallResponse::HookEnded { transaction, result: Ok(()), output }

@@ -1,16 +1,20 @@
 //! A model of the node's runtime, for histories that last weeks.
 //!
-//! The seed signs the halts and renewals that its engine requests, machines lose power, and installs are reported to
+//! The seed signs the progress and the renewals that its engine requests, machines lose power, and installs are reported to
 //! the test. A tick every 100 ms would be 864,000 inputs per node and day, so a node ticks only when its engine asks.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use semver::Version;
 use updraft_engine::io::{Effect, EventKind, Input, InstallEffect, RolloutProgress};
 use updraft_engine::publish::policy::Change;
+use updraft_protocol::names::Channel;
+use updraft_protocol::rollout::ChannelPolicy;
 
 use super::installs::version_of;
 use super::{PATHS, VirtualNetwork};
+use crate::product;
 
 /// Time by which every tick is late. A late tick must only delay, and a probation takes fewer of them.
 const TICK_DELAY_MS: u64 = 3_000;
@@ -18,7 +22,7 @@ const TICK_DELAY_MS: u64 = 3_000;
 /// in a loop would otherwise hang the test instead of failing it.
 const MAX_OBSERVATIONS: usize = 256;
 
-/// A fact about installs or halts that is visible from outside an engine.
+/// A fact about installs or rollouts that is visible from outside an engine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ObservedEvent {
     /// The link `current` points at this version now.
@@ -27,8 +31,12 @@ pub enum ObservedEvent {
     Passed(Version),
     /// The journal says that this version has failed.
     Failed(Version),
-    /// The seed has signed the halt of this version.
-    Halted(Version),
+    /// The journal says that the probation of this version has ended without a verdict, and that it stays in place.
+    Abandoned(Version),
+    /// The journal says that a rollback has ended.
+    RolledBack,
+    /// The seed has signed this policy by itself, and describes its changes.
+    Progressed(Arc<ChannelPolicy>, Vec<String>),
 }
 
 /// An event, with its node and time.
@@ -142,6 +150,8 @@ impl VirtualNetwork {
             Effect::Journal(entry) => match entry.outcome.as_ref().map(|outcome| (outcome.kind, &outcome.version)) {
                 Some((EventKind::Installed, version)) => self.record(index, ObservedEvent::Passed(version.clone())),
                 Some((EventKind::InstallFailed, version)) => self.record(index, ObservedEvent::Failed(version.clone())),
+                Some((EventKind::Alarm, version)) => self.record(index, ObservedEvent::Abandoned(version.clone())),
+                Some((EventKind::RolledBack, _)) => self.record(index, ObservedEvent::RolledBack),
                 _ => {}
             },
             Effect::Progress { progress, .. } => {
@@ -164,12 +174,11 @@ impl VirtualNetwork {
             match request {
                 SigningRequest::Renewal => self.sign_again(),
                 SigningRequest::Progress(progress) => {
-                    let halted: Vec<Version> = progress.halted().cloned().collect();
+                    let changes = progress.changes.clone();
                     // The seed refuses if the channel has changed since the request.
                     if self.try_change_channel(&Change::Progress(progress)).is_ok() {
-                        for version in halted {
-                            self.record(0, ObservedEvent::Halted(version));
-                        }
+                        let policy = self.seed_view().channels[&(product(), Channel::stable())].clone();
+                        self.record(0, ObservedEvent::Progressed(policy, changes));
                     }
                 }
             }

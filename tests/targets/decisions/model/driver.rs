@@ -1,33 +1,31 @@
 //! Plays a history on real engines, and tells the reference model what happens.
 //!
-//! Only this module knows both sides. A change of the engine's interface must need no change of the model.
+//! Only these modules know both sides. A change of the engine's interface must need no change of the model.
 
+use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use semver::Version;
 use updraft_engine::fleet::machine_status::{MachineState, machine_status};
-use updraft_engine::io::{NodeRecord, OperatorCommand};
-use updraft_engine::publish::policy::{Change, Setting, Settings};
-use updraft_protocol::names::{Channel, Product};
-use updraft_protocol::peer::PeerId;
-use updraft_protocol::rollout::{ChannelPolicy, RolloutSchedule, percentile_of};
+use updraft_engine::io::NodeRecord;
+use updraft_protocol::names::{Channel, Platform, Product};
+use updraft_protocol::rollout::{ChannelPolicy, Offer};
 use updraft_simulation::product;
 use updraft_simulation::repository::TestRepository;
-use updraft_simulation::virtual_network::{Observation, ObservedEvent, VirtualNetwork, peer_id};
+use updraft_simulation::virtual_network::{InstallBackup, Observation, ObservedEvent, VirtualNetwork};
 
 use super::history::{
-    ChannelCommand, DeploymentRing, FleetHistory, HistoryStep, MAX_MACHINES, MINUTE_MS, MachineAction, MachineId,
-    MachineSet, ReleaseHealth, ReleaseNumber, RolloutPlan, StopKind,
+    FleetHistory, HistoryStep, MAX_MACHINES, MINUTE_MS, MachineId, MachinePlatform, MachineSet, MachineSpec,
+    ReleaseNumber, ReleaseSpec,
 };
-use super::reference::{REPORT_DEADLINE_MS, ReferenceModel};
+use super::reference::{CONNECT_DEADLINE_MS, ReferenceModel, SignedChannel, SignedOffer};
 use super::transcript::{RunTranscript, TranscriptEntry};
 use super::violation::RuleViolation;
 
+mod channel;
+mod machines;
+
 const SEED: usize = 0;
-/// Time that an operator waits for a seed that has just started and may not sign yet.
-const SIGNING_TIMEOUT_MS: u64 = MINUTE_MS;
-/// Time in which the retries that are under way at the end of a history must be over.
-const RETRY_TIMEOUT_MS: u64 = 10 * MINUTE_MS;
 
 fn node_of(machine: MachineId) -> usize {
     machine.0 + 1
@@ -41,8 +39,9 @@ fn release_of(version: &Version) -> ReleaseNumber {
     ReleaseNumber(usize::try_from(version.minor).expect("a small number"))
 }
 
-fn schedule_of(plan: RolloutPlan) -> RolloutSchedule {
-    plan.to_string().parse().expect("a valid plan")
+fn platform_of(platform: MachinePlatform) -> Platform {
+    let name = if platform == MachinePlatform::Amd { "linux-x86_64" } else { "linux-aarch64" };
+    name.parse().expect("a platform")
 }
 
 fn followed_channel() -> (Product, Channel) {
@@ -54,7 +53,24 @@ fn reported_release(record: &NodeRecord) -> Option<ReleaseNumber> {
     record.product(&followed_channel())?.runs.as_ref().map(release_of)
 }
 
-/// Plays a history to its end, ends its faults, and lets the fleet converge.
+fn signed_channel(policy: &ChannelPolicy) -> SignedChannel {
+    let signed_offer = |offer: &Offer| SignedOffer {
+        // The first stage of a halted offer whose rollout begins anew opens with its `resume`.
+        stage: offer.open.saturating_sub(1),
+        first_percent: offer.stages[0].to.percent().map(u16::from),
+        has_passed: offer.passed_at.is_some(),
+        is_halted: offer.halt_reason.is_some(),
+    };
+    SignedChannel {
+        offers: policy.offers.iter().map(|offer| (release_of(&offer.version), signed_offer(offer))).collect(),
+        past_halts: policy.past.keys().filter(|version| policy.is_halted(version)).map(release_of).collect(),
+        yanked: policy.yanked.iter().map(release_of).collect(),
+        recalled: policy.recalled.iter().map(release_of).collect(),
+        is_paused: policy.pause.is_some(),
+    }
+}
+
+/// Plays a history, ends its faults, and lets the fleet converge. Stops at the first violation.
 pub(super) fn play(history: &FleetHistory) -> RunTranscript {
     let mut driver = HistoryDriver::new(history.network_seed);
     let result = catch_unwind(AssertUnwindSafe(|| {
@@ -65,8 +81,6 @@ pub(super) fn play(history: &FleetHistory) -> RunTranscript {
         driver.converge();
     }));
     if let Err(panic) = result {
-        // The events before a panic often show its cause.
-        driver.update_model();
         let message = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref().copied());
         let violation = RuleViolation::Panic { message: message.unwrap_or_default().to_owned() };
         driver.log(TranscriptEntry::Violation(violation));
@@ -80,6 +94,8 @@ struct HistoryDriver {
     model: ReferenceModel,
     /// The machines on the far side of the partition.
     partitioned: MachineSet,
+    /// The backups that were made before each publication.
+    backups: BTreeMap<(MachineId, ReleaseNumber), InstallBackup>,
     transcript: RunTranscript,
 }
 
@@ -88,23 +104,25 @@ impl HistoryDriver {
         let network = VirtualNetwork::new(network_seed).with_runtime();
         let repository = TestRepository::new(network.wall());
         let (model, transcript) = (ReferenceModel::default(), RunTranscript::default());
-        Self { network, repository, model, partitioned: MachineSet(0), transcript }
+        Self { network, repository, model, partitioned: MachineSet(0), backups: BTreeMap::new(), transcript }
     }
 
     /// Starts a fleet that runs 1.0.0 and is known to its seed.
-    fn set_up(&mut self, machines: &[DeploymentRing]) {
+    fn set_up(&mut self, machines: &[MachineSpec]) {
         self.network.add(&self.repository, false);
-        self.publish(ReleaseHealth::Good, None);
-        for ring in machines {
-            self.join(*ring);
+        self.publish(ReleaseSpec::PLAIN);
+        for spec in machines {
+            self.join(*spec);
         }
-        self.update_reachability();
-        self.wait(REPORT_DEADLINE_MS + MINUTE_MS);
+        self.update_presence();
+        self.wait(CONNECT_DEADLINE_MS + 2 * MINUTE_MS);
         self.transcript.begin(machines, self.network.elapsed_ms());
     }
 
     fn apply(&mut self, step: HistoryStep) {
         match step {
+            _ if self.transcript.has_violation() => return,
+            HistoryStep::Publish(spec) => return self.publish(spec),
             HistoryStep::Channel(command) => return self.command(command),
             HistoryStep::Machine(number, action) => {
                 return self.act(MachineId(number % self.model.machines().len()), action);
@@ -116,163 +134,38 @@ impl HistoryDriver {
             HistoryStep::Wait { ms } => self.wait(ms),
             HistoryStep::BuildSeries { builds, interval_ms } => {
                 for _ in 0..builds {
-                    if self.seed_may_sign() {
-                        self.publish(ReleaseHealth::Good, None);
-                    }
+                    self.publish(ReleaseSpec::PLAIN);
                     self.wait(interval_ms);
                 }
             }
-            HistoryStep::Join(ring) => self.join(ring),
+            HistoryStep::Join(spec) => self.join(spec),
             HistoryStep::StopSeed(kind) => self.stop(SEED, kind),
             HistoryStep::StartSeed => self.network.power_on(SEED),
             HistoryStep::Partition(machines) => self.partition(machines),
             HistoryStep::Heal => self.partition(MachineSet(0)),
-            HistoryStep::Channel(_) | HistoryStep::Machine(..) => {}
+            HistoryStep::Publish(_) | HistoryStep::Channel(_) | HistoryStep::Machine(..) => {}
         }
-        self.update_reachability();
+        self.update_presence();
     }
 
-    /// Ends all faults, waits, and checks every machine. Pauses and holds are not faults, and stay.
+    /// Ends all faults, and waits for every deadline. Pauses and holds are not faults, and stay.
     fn converge(&mut self) {
         self.log(TranscriptEntry::FaultsEnd);
         self.partition(MachineSet(0));
-        for node in 0..=self.model.machines().len() {
-            self.network.power_on(node);
-        }
-        self.update_reachability();
-        self.wait_until(self.model.newest_rollout_deadline_ms(), |driver| driver.model.has_newest_everywhere());
-        self.wait(2 * REPORT_DEADLINE_MS);
-        let is_idle = |driver: &Self| !driver.model.machines().any(|id| driver.network.is_installing(node_of(id)));
-        self.wait_until(RETRY_TIMEOUT_MS, is_idle);
+        self.network.power_on(SEED);
         for machine in self.model.machines() {
-            let node = node_of(machine);
-            let disk = self.network.version_on_disk(node).as_ref().map(release_of);
-            let status = reported_release(&self.network.engine(node).own_record(self.network.now()));
-            let fleet = self.fleet_record(machine).and_then(|(_, record)| reported_release(record));
-            self.model.check_converged(machine, disk, status, fleet);
-        }
-        self.update_model();
-    }
-
-    // ---- commands and faults ----------------------------------------------------------------
-
-    fn command(&mut self, command: ChannelCommand) {
-        if !self.seed_may_sign() {
-            return;
-        }
-        let named = match command {
-            ChannelCommand::Yank { age } | ChannelCommand::RollbackTo { age } => self.model.release_by_age(age),
-            _ => ReleaseNumber(self.model.releases().len()),
-        };
-        self.log(TranscriptEntry::Command(command, named));
-        let change = match command {
-            ChannelCommand::Publish { health, rollout } => return self.publish(health, rollout),
-            ChannelCommand::SetPlan(plan) => {
-                Change::Set(Settings { plan: Some(Setting::To(schedule_of(plan))), ..Settings::default() })
+            self.set_disk_full(machine, false);
+            if !self.model.is_terminated(machine) {
+                self.network.power_on(node_of(machine));
             }
-            ChannelCommand::Pause => Change::Pause { reason: None },
-            ChannelCommand::Resume => Change::Resume { version: None },
-            ChannelCommand::Yank { .. } => Change::Yank { version: version_of(named), undo: false },
-            ChannelCommand::Rollback => Change::Back { to: None },
-            ChannelCommand::RollbackTo { .. } => Change::Back { to: Some(version_of(named)) },
-        };
-        let is_signed = self.network.try_change_channel(&change).is_ok();
-        match command {
-            _ if !is_signed => {
-                self.log(TranscriptEntry::Refusal);
-                self.model.refused(command);
-            }
-            ChannelCommand::SetPlan(plan) => self.model.set_plan(plan),
-            ChannelCommand::Pause => self.model.pause(),
-            ChannelCommand::Resume => self.model.resume(),
-            ChannelCommand::Yank { .. } => self.model.yank(named),
-            ChannelCommand::RollbackTo { .. } => self.model.roll_back(named, true),
-            ChannelCommand::Rollback => {
-                let target = self.policy().and_then(|policy| policy.newest_version()).expect("a rollback's target");
-                self.model.roll_back(release_of(target), false);
-            }
-            ChannelCommand::Publish { .. } => {}
         }
-        self.model.signed_as(self.network.head_version(SEED));
-        self.update_model();
-    }
-
-    /// Whether the seed runs and may sign, after a short wait if necessary.
-    fn seed_may_sign(&mut self) -> bool {
-        !self.network.is_off(SEED) && self.wait_until(SIGNING_TIMEOUT_MS, |driver| driver.network.may_sign())
-    }
-
-    fn publish(&mut self, health: ReleaseHealth, rollout: Option<RolloutPlan>) {
-        let version = version_of(ReleaseNumber(self.model.releases().len())).to_string();
-        for machine in self.model.machines().filter(|machine| !health.works_on(*machine)) {
-            self.network.make_unhealthy(node_of(machine), &version);
+        self.update_presence();
+        self.wait(self.model.settling_time_ms());
+        if let Some(deadline_ms) = self.model.rollout_deadline_ms() {
+            self.wait_until(deadline_ms, |driver| driver.model.has_newest_everywhere());
+            self.model.check_rollout();
+            self.update_model();
         }
-        let schedule = rollout.map(schedule_of);
-        let artifact = self.network.push_with_rollout(&version, version.as_bytes(), schedule.as_ref());
-        // The hash is part of the protocol, and an input of the model.
-        let percentile = |number| percentile_of(&artifact, peer_id(node_of(MachineId(number))).as_bytes());
-        self.model.publish(health, rollout, std::array::from_fn(percentile));
-        self.model.signed_as(self.network.head_version(SEED));
-    }
-
-    fn act(&mut self, machine: MachineId, action: MachineAction) {
-        let node = node_of(machine);
-        if self.network.is_off(node) != (action == MachineAction::Start) {
-            return;
-        }
-        self.log(TranscriptEntry::Action(machine, action));
-        let (product, version) = (product(), None);
-        // The model is not told of a refusal: it decides by itself what a command means.
-        let command = match action {
-            MachineAction::Hold => {
-                self.model.set_held(machine, true);
-                OperatorCommand::Hold { product, version, reason: "a test".to_owned() }
-            }
-            MachineAction::Unhold => {
-                self.model.set_held(machine, false);
-                OperatorCommand::Unhold { product, version }
-            }
-            MachineAction::InstallNow => {
-                self.model.install_now(machine, self.network.head_version(node));
-                OperatorCommand::Install { product, version, skip_rollout: true, request_id: 0 }
-            }
-            MachineAction::Stop(kind) => return self.stop(node, kind),
-            MachineAction::Start => return self.start(node),
-            MachineAction::Restart(kind) => {
-                self.stop(node, kind);
-                return self.start(node);
-            }
-        };
-        if self.network.try_command(node, command).is_err() {
-            self.log(TranscriptEntry::Refusal);
-        }
-        // The simulated disk responds in no time, so these steps belong to the command.
-        self.network.run_until(0, |_| false);
-        self.update_model();
-    }
-
-    fn join(&mut self, ring: DeploymentRing) {
-        let machine = self.model.join(ring);
-        let label = |text: &str| text.parse().expect("a label");
-        let value = if ring == DeploymentRing::Lab { "lab" } else { "shop" };
-        let node = self.network.add_with_probation(&self.repository, [(label("ring"), label(value))].into());
-        for (release, _) in self.model.releases().filter(|(_, health)| !health.works_on(machine)) {
-            self.network.make_unhealthy(node, &version_of(release).to_string());
-        }
-        self.partition(self.partitioned);
-    }
-
-    fn start(&mut self, node: usize) {
-        self.network.power_on(node);
-        self.update_reachability();
-    }
-
-    fn stop(&mut self, node: usize, kind: StopKind) {
-        match kind {
-            StopKind::Shutdown => self.network.shut_down(node),
-            StopKind::PowerLoss => self.network.power_off(node),
-        }
-        self.update_reachability();
     }
 
     fn partition(&mut self, machines: MachineSet) {
@@ -282,84 +175,98 @@ impl HistoryDriver {
         self.network.split(&nodes);
     }
 
-    // ---- time and observations --------------------------------------------------------------
-
     fn wait(&mut self, ms: u64) {
         self.wait_until(ms, |_| false);
-        self.model.check_starvation();
+        for machine in self.model.machines() {
+            let node = node_of(machine);
+            if !self.network.is_off(node) && !self.network.is_installing(node) {
+                let disk = self.network.version_on_disk(node).as_ref().map(release_of);
+                let status = reported_release(&self.network.engine(node).own_record(self.network.now()));
+                let fleet = self.network.engine(SEED).fleet().get(self.network.id(node)).and_then(reported_release);
+                self.model.check_views(machine, disk, status, fleet);
+            }
+        }
         self.update_model();
     }
 
     /// Runs until `is_done` holds, at most for `limit_ms`. Returns whether it does.
     fn wait_until(&mut self, limit_ms: u64, is_done: impl Fn(&Self) -> bool) -> bool {
         let end_ms = self.network.elapsed_ms() + limit_ms;
-        while !is_done(self) && self.network.elapsed_ms() < end_ms {
+        while !is_done(self) && self.network.elapsed_ms() < end_ms && !self.transcript.has_violation() {
             self.network.run_to_next_event(end_ms - self.network.elapsed_ms());
             self.update_model();
+            self.model.check_deadlines();
             self.check_fleet_view();
+            self.log_violation(self.network.elapsed_ms());
         }
         is_done(self)
     }
 
-    fn update_reachability(&mut self) {
+    fn update_presence(&mut self) {
         self.update_model();
+        let is_seed_on = !self.network.is_off(SEED);
+        self.model.set_seed_running(is_seed_on);
         for machine in self.model.machines() {
-            let both_run = !self.network.is_off(SEED) && !self.network.is_off(node_of(machine));
-            self.model.set_reachable(machine, both_run && !self.partitioned.contains(machine));
+            let is_on = !self.network.is_off(node_of(machine));
+            self.model.set_presence(machine, is_on, is_on && is_seed_on && !self.partitioned.contains(machine));
         }
     }
 
-    /// Passes the new observations and the time to the model, and logs its violations.
+    /// Passes the new observations and the time to the model.
     fn update_model(&mut self) {
+        self.log_violation(self.network.elapsed_ms());
         for Observation { node, at_ms, head_version, event } in self.network.take_observations() {
             self.model.advance_to(at_ms);
-            self.log_violations(at_ms);
-            let machine = node.checked_sub(1).map(MachineId);
-            match (machine, &event) {
-                (_, ObservedEvent::Halted(version)) => {
-                    self.model.halted(release_of(version));
-                    self.model.signed_as(head_version);
+            let machine = MachineId(node.saturating_sub(1));
+            match &event {
+                ObservedEvent::Progressed(policy, _) => self.model.signed_as(head_version, &signed_channel(policy)),
+                ObservedEvent::Switched(to) => self.model.switched(machine, release_of(to), head_version),
+                ObservedEvent::Passed(version) => {
+                    self.model.attempt_ended(machine, release_of(version), true, head_version);
                 }
-                (Some(id), ObservedEvent::Switched(to)) => self.model.switched(id, release_of(to), head_version),
-                (Some(id), ObservedEvent::Passed(version) | ObservedEvent::Failed(version)) => {
-                    let passed = matches!(event, ObservedEvent::Passed(_));
-                    self.model.attempt_ended(id, release_of(version), passed, head_version);
+                ObservedEvent::Failed(version) => {
+                    self.model.attempt_ended(machine, release_of(version), false, head_version);
                 }
-                (None, _) => panic!("the seed installs nothing: {event:?}"),
+                ObservedEvent::Abandoned(version) => self.model.abandoned(machine, release_of(version), head_version),
+                ObservedEvent::RolledBack => self.model.rolled_back(machine),
             }
             self.transcript.push(at_ms, TranscriptEntry::Event(machine, event));
-            self.log_violations(at_ms);
+            self.log_violation(at_ms);
         }
         self.model.advance_to(self.network.elapsed_ms());
-        self.log_violations(self.network.elapsed_ms());
+        for machine in self.model.machines() {
+            let mut requests =
+                self.network.engine(node_of(machine)).subscriptions().iter().flat_map(|one| &one.request);
+            if requests.all(|request| request.result.is_some()) {
+                self.model.end_commands(machine);
+            }
+        }
     }
 
     fn check_fleet_view(&mut self) {
+        let (seed, now) = (self.network.engine(SEED), self.network.wall());
         for machine in self.model.machines() {
-            let Some((peer, record)) = self.fleet_record(machine) else { continue };
-            let now = self.network.wall();
-            let presence = self.network.engine(SEED).presence(peer, record, now);
-            let state = machine_status(record, &followed_channel(), self.policy(), presence, now).state;
-            self.model.check_shown_failure(machine, state == MachineState::Failed);
+            let peer = self.network.id(node_of(machine));
+            let shows_failure = |record| {
+                let presence = seed.presence(peer, record, now);
+                let status = machine_status(record, &followed_channel(), Some(policy_of(&self.network)), presence, now);
+                status.state == MachineState::Failed
+            };
+            self.model.check_shown_failure(machine, || seed.fleet().get(peer).is_some_and(shows_failure));
         }
-        self.log_violations(self.network.elapsed_ms());
-    }
-
-    fn fleet_record(&self, machine: MachineId) -> Option<(&PeerId, &NodeRecord)> {
-        self.network.engine(SEED).fleet().get_key_value(self.network.id(node_of(machine)))
-    }
-
-    fn policy(&self) -> Option<&ChannelPolicy> {
-        self.network.engine(SEED).catalog()?.channels.get(&followed_channel()).map(AsRef::as_ref)
     }
 
     fn log(&mut self, entry: TranscriptEntry) {
         self.transcript.push(self.network.elapsed_ms(), entry);
     }
 
-    fn log_violations(&mut self, at_ms: u64) {
-        for violation in self.model.take_violations() {
-            self.transcript.push(at_ms, TranscriptEntry::Violation(violation));
+    fn log_violation(&mut self, at_ms: u64) {
+        if let Some(violation) = self.model.violation() {
+            self.transcript.push(at_ms, TranscriptEntry::Violation(violation.clone()));
         }
     }
+}
+
+fn policy_of(network: &VirtualNetwork) -> &ChannelPolicy {
+    &network.engine(SEED).catalog().expect("a seed has metadata").channels[&followed_channel()]
 }

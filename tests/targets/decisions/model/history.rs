@@ -3,9 +3,6 @@
 
 use std::fmt;
 
-use proptest::prelude::*;
-use proptest::sample::select;
-
 pub(super) const SECOND_MS: u64 = 1_000;
 pub(super) const MINUTE_MS: u64 = 60 * SECOND_MS;
 pub(super) const HOUR_MS: u64 = 60 * MINUTE_MS;
@@ -13,12 +10,9 @@ pub(super) const DAY_MS: u64 = 24 * HOUR_MS;
 
 /// Machines in a fleet, including those that join later. One bit of a [`MachineSet`] each.
 pub(super) const MAX_MACHINES: usize = 8;
-const MAX_INITIAL_MACHINES: usize = 6;
-const MAX_STEPS: usize = 30;
-
-/// Waits that end within a download, a probation, a retry, a stage and a whole plan. The last two cost the most.
-const WAITS_MS: &[u64] =
-    &[100, 2 * SECOND_MS, 10 * SECOND_MS, 30 * SECOND_MS, 2 * MINUTE_MS, 4 * HOUR_MS, 8 * HOUR_MS, DAY_MS, 4 * DAY_MS];
+/// Interval between two maintenance windows, on a machine that has them. Each lasts an hour, and the first begins at
+/// time zero.
+pub(super) const WINDOW_INTERVAL_MS: u64 = 3 * HOUR_MS;
 
 /// A machine, by the order of joining.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,11 +50,78 @@ impl fmt::Debug for MachineSet {
     }
 }
 
-/// The value of a machine's label `ring`.
+/// The value of a machine's label `ring`. Turns apply to the machines in the shop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DeploymentRing {
     Shop,
     Lab,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum MachinePlatform {
+    Amd,
+    Arm,
+}
+
+/// The configuration with which a machine joins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct MachineSpec {
+    pub(super) ring: DeploymentRing,
+    pub(super) platform: MachinePlatform,
+    pub(super) has_windows: bool,
+    /// The machine's ticket is for an autoscaling group (`--members-for`).
+    pub(super) is_short_lived: bool,
+}
+
+impl MachineSpec {
+    pub(super) const PLAIN: Self =
+        Self { ring: DeploymentRing::Shop, platform: MachinePlatform::Amd, has_windows: false, is_short_lived: false };
+}
+
+/// The builds of a release.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ReleaseBuilds {
+    /// One build for all platforms.
+    Portable,
+    PerPlatform,
+    AmdOnly,
+}
+
+impl ReleaseBuilds {
+    /// The platforms on which each build runs.
+    pub(super) fn platforms(self) -> &'static [&'static [MachinePlatform]] {
+        match self {
+            Self::Portable => &[&[MachinePlatform::Amd, MachinePlatform::Arm]],
+            Self::PerPlatform => &[&[MachinePlatform::Amd], &[MachinePlatform::Arm]],
+            Self::AmdOnly => &[&[MachinePlatform::Amd]],
+        }
+    }
+
+    /// The index of the build that runs on a platform.
+    pub(super) fn build_for(self, platform: MachinePlatform) -> Option<usize> {
+        self.platforms().iter().position(|platforms| platforms.contains(&platform))
+    }
+}
+
+/// A release, and the options of its publication.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct ReleaseSpec {
+    pub(super) health: ReleaseHealth,
+    pub(super) rollout: Option<RolloutPlan>,
+    pub(super) builds: ReleaseBuilds,
+    pub(super) is_critical: bool,
+    /// `--min-from` names the release before.
+    pub(super) needs_previous: bool,
+}
+
+impl ReleaseSpec {
+    pub(super) const PLAIN: Self = Self {
+        health: ReleaseHealth::Good,
+        rollout: None,
+        builds: ReleaseBuilds::Portable,
+        is_critical: false,
+        needs_previous: false,
+    };
 }
 
 /// The machines on which a release fails its health check.
@@ -94,20 +155,17 @@ pub(super) struct RolloutPlan(pub(super) &'static [(StageSelector, u64)]);
 
 impl RolloutPlan {
     pub(super) const ALL_AT_ONCE: Self = Self(&[(StageSelector::Percent(100), 0)]);
-    pub(super) const LAB_FIRST: Self = Self(&[(StageSelector::Lab, 0), (StageSelector::Percent(100), 6)]);
-    const SHARE_FIRST: Self = Self(&[(StageSelector::Percent(30), 0), (StageSelector::Percent(100), 24)]);
+    pub(super) const LAB_FIRST: Self = Self(&[(StageSelector::Lab, 0), (StageSelector::Percent(100), 2)]);
+    pub(super) const SHARE_FIRST: Self = Self(&[(StageSelector::Percent(30), 0), (StageSelector::Percent(100), 1)]);
+    pub(super) const THREE_STAGES: Self =
+        Self(&[(StageSelector::Lab, 0), (StageSelector::Percent(30), 1), (StageSelector::Percent(100), 3)]);
     /// The plan of `docs/how-to/roll-out-in-stages.md`.
-    const THREE_DAYS: Self =
+    pub(super) const THREE_DAYS: Self =
         Self(&[(StageSelector::Lab, 0), (StageSelector::Percent(10), 24), (StageSelector::Percent(100), 72)]);
-
-    /// Time from the start of the rollout to the start of a stage, if nothing delays it.
-    pub(super) fn start_ms(self, stage: usize) -> u64 {
-        self.0[stage].1 * HOUR_MS
-    }
 
     /// Soak time of a stage: the gap to the next one. `None` for the last stage.
     pub(super) fn soak_ms(self, stage: usize) -> Option<u64> {
-        (stage < self.last_stage()).then(|| self.start_ms(stage + 1) - self.start_ms(stage))
+        (stage < self.last_stage()).then(|| (self.0[stage + 1].1 - self.0[stage].1) * HOUR_MS)
     }
 
     pub(super) fn last_stage(self) -> usize {
@@ -136,16 +194,46 @@ pub(super) enum StopKind {
     PowerLoss,
 }
 
-/// An operator's command at the seed. `age` counts releases back from the newest, and stops at the first.
+/// An operator's command at the seed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ChannelCommand {
-    Publish { health: ReleaseHealth, rollout: Option<RolloutPlan> },
     SetPlan(RolloutPlan),
+    /// So many machines of the shop install at once; `None` for no limit.
+    SetTurns(Option<usize>),
     Pause,
     Resume,
-    Yank { age: usize },
     Rollback,
-    RollbackTo { age: usize },
+    /// A command for the release that is so many publications old, or else for the first.
+    OnRelease(usize, ReleaseCommand),
+}
+
+/// An operator's command that names a release.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ReleaseCommand {
+    Yank,
+    UndoYank,
+    Advance,
+    Resume,
+    SetRollout(RolloutPlan),
+    SetFloor,
+    /// `is_confirmed` is the operator's response if the seed asks.
+    RollbackTo {
+        is_confirmed: bool,
+    },
+}
+
+/// A change of a machine's disk behind its node. A backup is made before each publication, and `age` counts them back.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum DiskFault {
+    /// A person points `current` at the previous release while the node runs.
+    MoveCurrent,
+    LoseDatabase,
+    RestoreDatabase {
+        age: usize,
+    },
+    RestoreDirectory {
+        age: usize,
+    },
 }
 
 /// A command or a fault on one machine.
@@ -154,9 +242,16 @@ pub(super) enum MachineAction {
     Hold,
     Unhold,
     InstallNow,
+    Rollback,
+    /// The machine moves to the other ring.
+    Relabel,
     Stop(StopKind),
     Start,
     Restart(StopKind),
+    /// The machine loses power, and never returns.
+    Terminate,
+    SetDiskFull(bool),
+    Tamper(DiskFault),
 }
 
 /// One step of a history. Only waits and series of builds take time.
@@ -165,6 +260,7 @@ pub(super) enum HistoryStep {
     Wait {
         ms: u64,
     },
+    Publish(ReleaseSpec),
     Channel(ChannelCommand),
     /// A good release is published with the channel's plan, and the interval passes; so many times.
     BuildSeries {
@@ -173,7 +269,7 @@ pub(super) enum HistoryStep {
     },
     /// The machine's number is taken modulo the size of the fleet.
     Machine(usize, MachineAction),
-    Join(DeploymentRing),
+    Join(MachineSpec),
     StopSeed(StopKind),
     StartSeed,
     /// These machines reach only each other.
@@ -186,122 +282,6 @@ pub(super) enum HistoryStep {
 pub(super) struct FleetHistory {
     /// Seed of the engines' random choices.
     pub(super) network_seed: u64,
-    pub(super) machines: Vec<DeploymentRing>,
+    pub(super) machines: Vec<MachineSpec>,
     pub(super) steps: Vec<HistoryStep>,
-}
-
-// Each strategy lists its simplest choice first, because proptest shrinks towards it.
-
-fn rings() -> impl Strategy<Value = DeploymentRing> {
-    select(&[DeploymentRing::Shop, DeploymentRing::Shop, DeploymentRing::Lab][..])
-}
-
-fn plans() -> impl Strategy<Value = RolloutPlan> {
-    select(&[RolloutPlan::ALL_AT_ONCE, RolloutPlan::LAB_FIRST, RolloutPlan::SHARE_FIRST, RolloutPlan::THREE_DAYS][..])
-}
-
-fn machine_sets() -> impl Strategy<Value = MachineSet> {
-    (1..=u8::MAX).prop_map(MachineSet)
-}
-
-fn stop_kinds() -> impl Strategy<Value = StopKind> {
-    select(&[StopKind::Shutdown, StopKind::PowerLoss][..])
-}
-
-fn waits() -> impl Strategy<Value = HistoryStep> {
-    let (short, long) = WAITS_MS.split_at(WAITS_MS.len() - 2);
-    prop_oneof![12 => select(short), 1 => select(long)].prop_map(|ms| HistoryStep::Wait { ms })
-}
-
-fn publications() -> impl Strategy<Value = HistoryStep> {
-    let health = prop_oneof![
-        4 => Just(ReleaseHealth::Good),
-        3 => Just(ReleaseHealth::Bad),
-        1 => machine_sets().prop_map(ReleaseHealth::BadOn),
-    ];
-    let commands = prop_oneof![
-        4 => (health, proptest::option::weighted(0.4, plans()))
-            .prop_map(|(health, rollout)| ChannelCommand::Publish { health, rollout }),
-        1 => plans().prop_map(ChannelCommand::SetPlan),
-    ];
-    commands.prop_map(HistoryStep::Channel)
-}
-
-/// Builds that come more often than a plan ends: within hours, and within days.
-fn build_series() -> impl Strategy<Value = HistoryStep> {
-    prop_oneof![
-        2 => plans().prop_map(|plan| HistoryStep::Channel(ChannelCommand::SetPlan(plan))),
-        2 => Just(HistoryStep::BuildSeries { builds: 6, interval_ms: 4 * HOUR_MS }),
-        1 => Just(HistoryStep::BuildSeries { builds: 7, interval_ms: DAY_MS }),
-    ]
-}
-
-fn pauses() -> impl Strategy<Value = HistoryStep> {
-    prop_oneof![2 => Just(ChannelCommand::Pause), 3 => Just(ChannelCommand::Resume)].prop_map(HistoryStep::Channel)
-}
-
-fn withdrawals() -> impl Strategy<Value = HistoryStep> {
-    let ages = || select(&[0, 0, 1, 1, 2, 3][..]);
-    let commands = prop_oneof![
-        Just(ChannelCommand::Rollback),
-        ages().prop_map(|age| ChannelCommand::Yank { age }),
-        ages().prop_map(|age| ChannelCommand::RollbackTo { age }),
-    ];
-    commands.prop_map(HistoryStep::Channel)
-}
-
-/// Half of all actions hit the first machine, so that they meet.
-fn on_a_machine(actions: impl Strategy<Value = MachineAction>) -> impl Strategy<Value = HistoryStep> {
-    (prop_oneof![Just(0), 0..MAX_MACHINES], actions).prop_map(|(number, action)| HistoryStep::Machine(number, action))
-}
-
-fn machine_commands() -> impl Strategy<Value = HistoryStep> {
-    on_a_machine(
-        prop_oneof![3 => Just(MachineAction::InstallNow), 1 => Just(MachineAction::Hold), 1 => Just(MachineAction::Unhold)],
-    )
-}
-
-fn power_faults() -> impl Strategy<Value = HistoryStep> {
-    on_a_machine(prop_oneof![
-        Just(MachineAction::Start),
-        stop_kinds().prop_map(MachineAction::Stop),
-        stop_kinds().prop_map(MachineAction::Restart),
-    ])
-}
-
-fn network_faults() -> impl Strategy<Value = HistoryStep> {
-    prop_oneof![
-        2 => Just(HistoryStep::Heal),
-        3 => Just(HistoryStep::StartSeed),
-        2 => machine_sets().prop_map(HistoryStep::Partition),
-        1 => stop_kinds().prop_map(HistoryStep::StopSeed),
-    ]
-}
-
-/// Steps whose optional kinds are each frequent or nearly absent. This is swarm testing (Groce et al., 2012): a fault
-/// that needs three steps of one kind and no interruption hardly ever occurs in an even mix.
-fn steps(frequent_kinds: u8) -> impl Strategy<Value = HistoryStep> {
-    let weight = |kind: u8, frequent: u32| if frequent_kinds & (1 << kind) == 0 { 1 } else { frequent };
-    prop_oneof![
-        300 => waits(),
-        200 => publications(),
-        weight(0, 120) => pauses(),
-        weight(1, 160) => withdrawals(),
-        weight(2, 240) => machine_commands(),
-        weight(3, 160) => power_faults(),
-        weight(4, 120) => network_faults(),
-        weight(5, 80) => rings().prop_map(HistoryStep::Join),
-        weight(6, 30) => build_series(),
-    ]
-}
-
-/// Histories in which the kinds of steps whose bits are set are frequent.
-pub(super) fn histories(frequent_kinds: u8) -> impl Strategy<Value = FleetHistory> {
-    let steps = proptest::collection::vec(steps(frequent_kinds), 0..=MAX_STEPS);
-    let machines = proptest::collection::vec(rings(), 1..=MAX_INITIAL_MACHINES);
-    (steps, machines, any::<u64>().no_shrink()).prop_map(|(steps, machines, network_seed)| FleetHistory {
-        network_seed,
-        machines,
-        steps,
-    })
 }

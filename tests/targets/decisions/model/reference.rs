@@ -1,131 +1,60 @@
 //! The reference model: the rules of a channel, from `docs/how-to/roll-out-in-stages.md` and the design of issue 48.
 //!
-//! The model is a monitor. It is told the commands, the faults and the ends of installs, and it never sees a policy or
-//! a gate: these modules must import nothing from the engine or the protocol. It cannot know when a report arrives, so
-//! it works with two bounds. A machine *may* do what the fastest correct seed could have allowed, and *must* do only
-//! what the slowest one would have required.
+//! The model is a monitor. It is told the commands, the faults, the ends of installs and the list of offers in each
+//! signature. These modules must import nothing from the engine or the protocol. The model applies each command by
+//! itself. Every other change of the list is a step of the seed, which the model checks against the results and then
+//! adopts. So it knows the channel exactly as each machine does.
 //!
-//! After a violation the model adopts what has happened, so that one history can go on to test the other rules.
+//! It cannot know when a report arrives, so it works with two bounds. The seed *may* do what any result so far allows,
+//! and *must* do only what the results that it has certainly received require.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use self::offer::ReleaseOffer;
-use super::history::{DeploymentRing, HOUR_MS, MachineId, ReleaseHealth, ReleaseNumber, RolloutPlan};
+use self::channel::ChannelState;
+use self::machine::MachineModel;
+pub(super) use self::progress::{SignedChannel, SignedOffer};
+use self::release::ReleaseModel;
+use super::history::{HOUR_MS, MINUTE_MS, MachineId, ReleaseHealth, ReleaseNumber};
 use super::violation::RuleViolation;
 
+mod channel;
 mod commands;
+mod faults;
 mod liveness;
-mod offer;
+mod machine;
+mod progress;
+mod release;
 mod safety;
 
-/// Time within which a machine that can reach the seed has reported to it. Covers the longest backoff of a dial, the
-/// longest delay of a report, and a late tick for each.
-pub(super) const REPORT_DEADLINE_MS: u64 = 3 * HOUR_MS;
+/// Time in which a machine connects to a seed that it can reach: the longest backoff of a dial, and a late tick.
+pub(super) const CONNECT_DEADLINE_MS: u64 = HOUR_MS;
+/// Time in which a connected machine has reported a change, and the seed has acted on it.
+const REPORT_DEADLINE_MS: u64 = MINUTE_MS;
+/// Time in which a connected machine has downloaded and tried a few releases.
+const INSTALL_DEADLINE_MS: u64 = 8 * MINUTE_MS;
+/// Time after which a timer of an idle node has fired.
+const TIMER_DEADLINE_MS: u64 = 35 * MINUTE_MS;
+/// Error of the times in a channel. Signed times are whole seconds, and each pause rounds again.
+const ROUNDING_TOLERANCE_MS: u64 = MINUTE_MS;
 
-/// The signed state of the channel, as of one head.
-#[derive(Debug, Clone, Default)]
-struct ChannelState {
-    /// Number of releases published so far.
-    published: usize,
-    yanked: BTreeSet<ReleaseNumber>,
-    recalled: BTreeSet<ReleaseNumber>,
-    halted: BTreeSet<ReleaseNumber>,
-    /// Start of an operator's pause.
-    paused_at_ms: Option<u64>,
-    /// Total length of the pauses that have ended.
-    paused_for_ms: u64,
-}
-
-impl ChannelState {
-    fn is_paused(&self) -> bool {
-        self.paused_at_ms.is_some()
-    }
-
-    fn is_withdrawn(&self, release: ReleaseNumber) -> bool {
-        self.yanked.contains(&release) || self.recalled.contains(&release)
-    }
-
-    fn is_usable(&self, release: ReleaseNumber) -> bool {
-        !self.is_withdrawn(release) && !self.halted.contains(&release)
-    }
-
-    /// All releases, newest first.
-    fn releases(&self) -> impl Iterator<Item = ReleaseNumber> + use<> {
-        (0..self.published).rev().map(ReleaseNumber)
-    }
-
-    fn newest(&self) -> ReleaseNumber {
-        self.releases().next().expect("every history begins with a release")
-    }
-
-    /// The clock of the stages, which stands still in a pause.
-    fn stage_clock_ms(&self, now_ms: u64) -> u64 {
-        self.paused_at_ms.unwrap_or(now_ms) - self.paused_for_ms
-    }
-
-    fn end_pause(&mut self, now_ms: u64) {
-        self.paused_for_ms += self.paused_at_ms.take().map_or(0, |paused_at_ms| now_ms - paused_at_ms);
-    }
-}
-
-#[derive(Debug)]
-struct MachineModel {
-    id: MachineId,
-    ring: DeploymentRing,
-    /// The release that `current` points at.
-    current: Option<ReleaseNumber>,
-    /// The last release that has passed its probation here.
-    committed: Option<ReleaseNumber>,
-    /// The switch to `current` came in an open stage, with no operator's help.
-    is_in_turn: bool,
-    is_held: bool,
-    /// Time of the last `hold` or `unhold`.
-    hold_changed_ms: u64,
-    /// Time since which the machine and the seed both run and can reach each other.
-    reachable_since_ms: Option<u64>,
-    /// Releases for which an `install --now` is under way.
-    forced: BTreeSet<ReleaseNumber>,
-    /// Releases for which an `install --now` was refused or has ended.
-    once_forced: BTreeSet<ReleaseNumber>,
-    /// The release whose failure here the fleet view has shown.
-    shown_failure: Option<ReleaseNumber>,
-}
-
-impl MachineModel {
-    /// Whether the seed has certainly learned of something that happened here at `at_ms`.
-    fn has_reported(&self, at_ms: u64, now_ms: u64) -> bool {
-        self.reachable_since_ms.is_some_and(|since_ms| since_ms.max(at_ms) + REPORT_DEADLINE_MS <= now_ms)
-    }
-
-    /// Whether the seed certainly counts on this machine: it knows it as present and not held.
-    fn is_expected(&self, now_ms: u64) -> bool {
-        !self.is_held && self.has_reported(self.hold_changed_ms, now_ms)
-    }
-}
-
-/// The state of the model, and the violations that it has found.
+/// The state of the model, and the first violation that it has found.
 #[derive(Debug, Default)]
 pub(super) struct ReferenceModel {
     now_ms: u64,
     channel: ChannelState,
+    channel_changed_ms: u64,
     /// Every state of the channel, by the version of the first head that has it.
     signed: BTreeMap<u64, ChannelState>,
-    plan: Option<RolloutPlan>,
-    offers: Vec<ReleaseOffer>,
+    releases: Vec<ReleaseModel>,
     machines: Vec<MachineModel>,
-    /// The target of the last rollback, until the next release is published.
-    rollback_target: Option<ReleaseNumber>,
-    /// The seed has halted a release, and no operator has resumed or rolled back since.
-    has_unanswered_halt: bool,
-    /// The first release that was published after the last fault or intervention.
-    first_undisturbed: usize,
-    violations: Vec<RuleViolation>,
+    /// Time since which the seed runs; `None` while it is off.
+    seed_since_ms: Option<u64>,
+    violation: Option<RuleViolation>,
 }
 
 impl ReferenceModel {
-    /// Returns the violations since the last call.
-    pub(super) fn take_violations(&mut self) -> Vec<RuleViolation> {
-        std::mem::take(&mut self.violations)
+    pub(super) fn violation(&self) -> Option<&RuleViolation> {
+        self.violation.as_ref()
     }
 
     pub(super) fn machines(&self) -> impl ExactSizeIterator<Item = MachineId> + use<> {
@@ -134,47 +63,22 @@ impl ReferenceModel {
 
     /// All releases, oldest first.
     pub(super) fn releases(&self) -> impl ExactSizeIterator<Item = (ReleaseNumber, ReleaseHealth)> {
-        self.offers.iter().map(|offer| (offer.release, offer.health))
+        self.releases.iter().map(|release| (release.number, release.spec.health))
     }
 
     /// Lets time pass. Must be called before anything that happens at `now_ms`.
     pub(super) fn advance_to(&mut self, now_ms: u64) {
-        let before_ms = std::mem::replace(&mut self.now_ms, now_ms);
-        for offer in &mut self.offers {
-            // Stages first: a failure that is reported within this interval may have come too late to stop one.
-            offer.open_stages(&self.machines, &self.channel, before_ms, now_ms);
-            offer.note_reports(&self.machines, now_ms);
+        self.now_ms = now_ms;
+        for machine in &mut self.machines {
+            machine.advance_to(now_ms);
         }
-        self.check_halt();
+        for release in &mut self.releases {
+            release.note_reports(&self.machines, now_ms);
+        }
     }
 
-    /// Adds a machine that has no release yet, and cannot reach the seed yet.
-    pub(super) fn join(&mut self, ring: DeploymentRing) -> MachineId {
-        let id = MachineId(self.machines.len());
-        self.machines.push(MachineModel {
-            id,
-            ring,
-            current: None,
-            committed: None,
-            is_in_turn: false,
-            is_held: false,
-            hold_changed_ms: 0,
-            reachable_since_ms: None,
-            forced: BTreeSet::new(),
-            once_forced: BTreeSet::new(),
-            shown_failure: None,
-        });
-        self.disturb();
-        id
-    }
-
-    /// Notes whether a machine and the seed both run and can reach each other.
-    pub(super) fn set_reachable(&mut self, machine: MachineId, is_reachable: bool) {
-        let since_ms = &mut self.machines[machine.0].reachable_since_ms;
-        if since_ms.is_some() != is_reachable {
-            *since_ms = is_reachable.then_some(self.now_ms);
-            self.disturb();
-        }
+    fn report(&mut self, violation: Option<RuleViolation>) {
+        self.violation = self.violation.take().or(violation);
     }
 
     /// The channel as a node with this head knows it.
@@ -182,14 +86,12 @@ impl ReferenceModel {
         self.signed.range(..=head_version).next_back().map(|(_, state)| state.clone()).unwrap_or_default()
     }
 
-    /// Notes a fault or an intervention, which may delay the releases published so far.
-    fn disturb(&mut self) {
-        self.first_undisturbed = self.offers.len();
+    fn release(&self, number: ReleaseNumber) -> &ReleaseModel {
+        &self.releases[number.0]
     }
 
-    /// The good releases that every correct seed still lists, newest first. The list keeps the two newest good ones.
-    fn listed_good(&self) -> impl Iterator<Item = &ReleaseOffer> {
-        let candidates = self.offers.iter().rev().filter(|offer| offer.may_be_good()).take(2);
-        candidates.filter(|offer| offer.must_be_good() && self.channel.is_usable(offer.release))
+    /// Whether `deadline_ms` has passed since `since_ms`.
+    fn has_elapsed(&self, since_ms: u64, deadline_ms: u64) -> bool {
+        since_ms + deadline_ms <= self.now_ms
     }
 }

@@ -1,54 +1,65 @@
 //! Draws the history of a random seed, and shrinks one that breaks a rule.
 
 use proptest::strategy::{Strategy as _, ValueTree};
-use proptest::test_runner::{Config, RngAlgorithm, TestCaseError, TestError, TestRng, TestRunner};
+use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 use updraft_protocol::digest::Digest;
 
 use super::driver::play;
-use super::history::{FleetHistory, histories};
-use super::violation::RuleId;
-
-/// Runs that proptest may spend on shrinking. A bound in time would make the result depend on the machine.
-const MAX_SHRINK_RUNS: u32 = 300;
-
-fn draw(random_seed: u64) -> (TestRunner, impl ValueTree<Value = FleetHistory>) {
-    let hash = Digest::of(&random_seed.to_be_bytes());
-    let rng = TestRng::from_seed(RngAlgorithm::ChaCha, hash.as_bytes());
-    let config = Config { max_shrink_iters: MAX_SHRINK_RUNS, failure_persistence: None, ..Config::default() };
-    let mut runner = TestRunner::new_with_rng(config, rng);
-    let tree = histories(hash.as_bytes()[0]).new_tree(&mut runner).expect("the strategy rejects nothing");
-    (runner, tree)
-}
+use super::history::{FleetHistory, HistoryStep, MachineSpec, ReleaseSpec};
+use super::strategy::histories;
 
 pub(super) fn history_of(random_seed: u64) -> FleetHistory {
-    draw(random_seed).1.current()
+    let hash = Digest::of(&random_seed.to_be_bytes());
+    let rng = TestRng::from_seed(RngAlgorithm::ChaCha, hash.as_bytes());
+    let mut runner = TestRunner::new_with_rng(Config::default(), rng);
+    histories(hash.prefix_u64()).new_tree(&mut runner).expect("the strategy rejects nothing").current()
 }
 
-/// Shrinks the history of a seed to one that still breaks `rule`, and from which no step or machine can be deleted.
-pub(super) fn shrink(random_seed: u64, rule: RuleId) -> FleetHistory {
-    let (mut runner, tree) = draw(random_seed);
-    let breaks = |history: &FleetHistory| play(history).breaks(rule);
-    let result = runner.run_one(tree, |history| if breaks(&history) { Err(TestCaseError::fail("")) } else { Ok(()) });
-    let Err(TestError::Fail(_, mut history)) = result else { panic!("seed {random_seed} is not deterministic") };
-    // proptest tries each deletion once, but one deletion often makes another possible.
-    while let Some(smaller) = deletions(&history).into_iter().find(breaks) {
-        history = smaller;
+/// Shrinks the history of a seed to one that still breaks the same rule, and from which no step, machine or option can
+/// be deleted. Runs of steps go first, as in delta debugging (Zeller and Hildebrandt, 2002), because each try is slow.
+pub(super) fn shrink(random_seed: u64) -> FleetHistory {
+    let mut history = history_of(random_seed);
+    let rule = play(&history).broken_rule();
+    let mut run_length = history.steps.len().div_ceil(2).max(1);
+    loop {
+        let before = history.clone();
+        let mut try_edit = |edit: &dyn Fn(&mut FleetHistory)| {
+            let mut smaller = history.clone();
+            edit(&mut smaller);
+            if smaller != history && play(&smaller).broken_rule() == rule {
+                history = smaller;
+            }
+        };
+        for start in (0..before.steps.len()).step_by(run_length).rev() {
+            try_edit(&|history| _ = history.steps.drain(start..(start + run_length).min(history.steps.len())));
+        }
+        if run_length > 1 {
+            run_length /= 2;
+            continue;
+        }
+        for index in (0..before.machines.len()).rev() {
+            try_edit(&|history| {
+                history.machines[index] = MachineSpec { ring: history.machines[index].ring, ..MachineSpec::PLAIN }
+            });
+            try_edit(&|history| _ = (history.machines.len() > 1).then(|| history.machines.remove(index)));
+        }
+        for index in 0..before.steps.len() {
+            for simplify in SIMPLER_RELEASES {
+                try_edit(&|history| {
+                    if let Some(HistoryStep::Publish(spec)) = history.steps.get_mut(index) {
+                        *spec = simplify(*spec);
+                    }
+                });
+            }
+        }
+        if history == before {
+            return history;
+        }
     }
-    history
 }
 
-/// All histories with one step or one machine less.
-fn deletions(history: &FleetHistory) -> Vec<FleetHistory> {
-    let mut smaller = Vec::new();
-    for index in 0..history.steps.len() {
-        let mut next = history.clone();
-        next.steps.remove(index);
-        smaller.push(next);
-    }
-    for index in (0..history.machines.len()).filter(|_| history.machines.len() > 1) {
-        let mut next = history.clone();
-        next.machines.remove(index);
-        smaller.push(next);
-    }
-    smaller
-}
+const SIMPLER_RELEASES: [fn(ReleaseSpec) -> ReleaseSpec; 3] = [
+    |spec| ReleaseSpec { health: spec.health, rollout: spec.rollout, ..ReleaseSpec::PLAIN },
+    |spec| ReleaseSpec { rollout: None, ..spec },
+    |spec| ReleaseSpec { health: ReleaseSpec::PLAIN.health, ..spec },
+];

@@ -2,7 +2,7 @@
 
 use std::mem::{Discriminant, discriminant};
 
-use super::history::{ChannelCommand, MachineId, ReleaseNumber};
+use super::history::{MachineId, ReleaseNumber};
 
 /// The identity of a rule, without the data of one violation.
 pub(super) type RuleId = Discriminant<RuleViolation>;
@@ -10,84 +10,82 @@ pub(super) type RuleId = Discriminant<RuleViolation>;
 /// A broken rule. A machine "knows" a change of the channel once it has the head in which that was signed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum RuleViolation {
-    // Checked at every switch.
-    /// A machine starts a release that it knows to be yanked.
-    YankedInstall { machine: MachineId, release: ReleaseNumber },
-    /// A machine starts a release that it knows to be recalled by a rollback.
-    RecalledInstall { machine: MachineId, release: ReleaseNumber },
-    /// A machine starts a release that it knows to be halted.
-    HaltedInstall { machine: MachineId, release: ReleaseNumber },
-    /// A machine updates although it knows that the channel is paused.
-    PausedInstall { machine: MachineId, release: ReleaseNumber },
-    /// A machine starts a release although it is held.
-    HeldInstall { machine: MachineId, release: ReleaseNumber },
-    /// A machine goes to a lower version although its own is not recalled.
-    NeedlessDowngrade { machine: MachineId, from: ReleaseNumber, to: ReleaseNumber },
-    /// A machine abandons the probation of a release that has neither failed nor been withdrawn.
+    /// A machine starts a release that it must not.
+    ForbiddenInstall(MachineId, ReleaseNumber, InstallBar),
+    /// A machine leaves a release on probation that has neither failed nor been withdrawn.
     NeedlessRevert { machine: MachineId, from: ReleaseNumber },
-    /// A machine starts a release before the plan's time for its stage. A pause stops that clock.
-    EarlyStage { machine: MachineId, release: ReleaseNumber, stage: usize },
-    /// A machine starts a release although it has failed in an earlier stage.
-    IgnoredCanary { machine: MachineId, release: ReleaseNumber, stage: usize },
-    /// A machine starts a release although an earlier stage, without failing, has not succeeded and soaked.
-    UnearnedStage { machine: MachineId, release: ReleaseNumber, stage: usize },
-    /// A new or recalled machine that cannot have the newest release gets an older one that is not good.
-    UnprovenFallback { machine: MachineId, release: ReleaseNumber },
-    /// An `install --now` that was refused or has ended still lets a machine skip its stage.
-    LeftoverInstallNow { machine: MachineId, release: ReleaseNumber },
-
-    // Checked at the end of every probation.
     /// A release passes where it is unhealthy, or fails where it is healthy.
     WrongVerdict { machine: MachineId, release: ReleaseNumber, passed: bool },
     /// A release passes its probation on a machine that knows it to be yanked.
     YankedCommit { machine: MachineId, release: ReleaseNumber },
 
-    // Checked at the seed.
+    // Checked at every command and signature of the seed.
     /// The seed refuses a command that has something to do.
-    RefusedCommand { command: ChannelCommand },
-    /// A rollback goes to a halted release, and so ends the halt.
-    RollbackToHalted { target: ReleaseNumber },
-    /// A rollback goes to a release that has only ever failed.
-    RollbackToFailed { target: ReleaseNumber },
-    /// A rollback goes to a release that no machine has finished trying.
-    RollbackToUnproven { target: ReleaseNumber },
-    /// A rollback opens stages that were closed.
-    RollbackWidens { target: ReleaseNumber },
-    /// A rollback without `--to` is refused, or goes too far, although a good release is listed.
-    RollbackMissesGood { good: ReleaseNumber, target: Option<ReleaseNumber> },
-    /// A second rollback without `--to` goes back further.
-    RollbackRepeats { target: ReleaseNumber },
-    /// The seed does not halt a release although enough of the machines that it reached have failed.
-    MissedHalt { release: ReleaseNumber, failures: usize, results: usize },
-    /// The seed halts a release that has failed nowhere.
+    RefusedCommand,
+    /// The seed signs a command that breaks a rule, such as a rollback to a release that is halted or never worked.
+    AcceptedCommand,
+    /// The signed channel has other yanks, recalls or another pause than the commands imply.
+    WrongChannel,
+    /// The signed list has an offer that it should not have, or has taken back a stage or a halt.
+    WrongOffer { release: ReleaseNumber },
+    /// A stage passes although one of its platforms has machines and no success.
+    UnearnedStage { release: ReleaseNumber },
+    /// A stage opens in a pause or a halt, or before the stage before has passed and soaked.
+    EarlyStage { release: ReleaseNumber },
+    /// A stage opens although the failure rate is at the limit.
+    IgnoredCanary { release: ReleaseNumber },
+    /// A first stage is widened although it has a connected machine, or further than to the next one.
+    NeedlessWidening { release: ReleaseNumber },
+    /// The seed halts a release whose failure rate is below the limit, or which is proven.
     NeedlessHalt { release: ReleaseNumber },
-    /// The fleet view stops showing a failure while the machine retries.
-    HiddenFailure { machine: MachineId, release: ReleaseNumber },
-    /// Frequent good releases keep a machine of a fault-free fleet from getting any of them.
-    StarvedMachine { machine: MachineId, runs: Option<ReleaseNumber>, overdue: ReleaseNumber },
+    /// An offer leaves the list although machines may need it.
+    DroppedOffer { release: ReleaseNumber },
 
-    // Checked after the faults have ended.
-    /// A machine lacks the newest release, which works everywhere.
-    MissedNewest { machine: MachineId, runs: Option<ReleaseNumber>, newest: ReleaseNumber },
-    /// Like `MissedNewest`, after the halt of an older release: a fix must need no `resume`.
-    FixBlockedByHalt { machine: MachineId, fix: ReleaseNumber },
-    /// A machine has not followed the rollback that is the channel's last change of release.
-    MissedRollback { machine: MachineId, runs: Option<ReleaseNumber>, target: ReleaseNumber },
-    /// A machine keeps a recalled release although a good one is listed.
-    KeptRecalled { machine: MachineId, runs: ReleaseNumber, good: ReleaseNumber },
-    /// A machine that cannot have the newest release lacks a good one that is newer than its own.
-    MissedGoodRelease { machine: MachineId, runs: ReleaseNumber, good: ReleaseNumber },
-    /// A machine has no working release although a good one is listed.
-    NothingWorks { machine: MachineId, runs: Option<ReleaseNumber>, good: ReleaseNumber },
+    // Checked whenever the seed or a machine has had time to act.
+    /// The seed does not halt a release although enough of the machines that it reached have failed.
+    MissedHalt { release: ReleaseNumber },
+    /// A stage does not pass although it has succeeded, or the next does not open although it has soaked.
+    StalledStage { release: ReleaseNumber },
+    /// A first stage without a connected machine is not widened.
+    MissingCanary { release: ReleaseNumber },
+    /// A machine lacks a release that has reached it, and nothing is in its way.
+    MissedRelease { machine: MachineId, runs: Option<ReleaseNumber>, target: ReleaseNumber },
+    /// A probation does not end.
+    StuckAttempt { machine: MachineId, release: ReleaseNumber },
+    /// The fleet view does not show a machine's failure of the newest release, for example during a retry.
+    HiddenFailure { machine: MachineId, release: ReleaseNumber },
     /// A machine's status names another release than its disk.
     WrongStatus { machine: MachineId, disk: Option<ReleaseNumber>, status: Option<ReleaseNumber> },
     /// The seed's fleet view names another release than the machine's disk.
     WrongFleetView { machine: MachineId, disk: Option<ReleaseNumber>, fleet: Option<ReleaseNumber> },
-    /// A machine's first release was withdrawn on probation and keeps running, but its status names none.
-    UnlistedRelease { machine: MachineId, disk: ReleaseNumber },
 
+    /// After the faults have ended, a release that works everywhere does not reach all machines.
+    IncompleteRollout { release: ReleaseNumber },
     /// An engine or the simulation panics.
     Panic { message: String },
+}
+
+/// A reason for which a machine must not start a release.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum InstallBar {
+    Yanked,
+    Halted,
+    BelowFloor,
+    NoBuild,
+    Held,
+    /// The channel does not list the release, and it is no step towards one that it lists.
+    NotOffered,
+    /// The release is lower than the machine's, which is not recalled.
+    Downgrade,
+    /// The machine's release is lower than `--min-from`.
+    SkippedStep,
+    ClosedStage,
+    Paused,
+    OutsideWindow,
+    /// As many machines as the rolling update allows are installing already.
+    OutOfTurn,
+    /// The machine can have a newer release.
+    Superseded,
 }
 
 impl RuleViolation {

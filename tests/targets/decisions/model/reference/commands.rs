@@ -1,159 +1,146 @@
-//! The meaning of operators' commands and of halts, and the rules for the seed's responses.
+//! The meaning of operators' commands at the seed, and the rules for refusing them.
 
 use super::ReferenceModel;
-use super::offer::ReleaseOffer;
-use crate::model::history::{ChannelCommand, MAX_MACHINES, MachineId, ReleaseHealth, ReleaseNumber, RolloutPlan};
+use super::channel::{ChannelOffer, ChannelPause};
+use super::release::ReleaseModel;
+use crate::model::history::{ChannelCommand, MAX_MACHINES, ReleaseCommand, ReleaseNumber, ReleaseSpec, RolloutPlan};
 use crate::model::violation::RuleViolation;
 
 impl ReferenceModel {
     /// The release that a command names by its age.
     pub(in crate::model) fn release_by_age(&self, age: usize) -> ReleaseNumber {
-        ReleaseNumber(self.channel.newest().0.saturating_sub(age))
+        ReleaseNumber(self.releases.len().saturating_sub(age + 1))
     }
 
-    /// Notes that this head is the first with the changes so far.
-    pub(in crate::model) fn signed_as(&mut self, head_version: u64) {
-        self.signed.insert(head_version, self.channel.clone());
+    pub(in crate::model) fn is_listed(&self, release: ReleaseNumber) -> bool {
+        self.channel.offers.contains_key(&release)
     }
 
-    pub(in crate::model) fn publish(
-        &mut self,
-        health: ReleaseHealth,
-        rollout: Option<RolloutPlan>,
-        percentiles: [u16; MAX_MACHINES],
-    ) {
-        let plan = rollout.or(self.plan).unwrap_or(RolloutPlan::ALL_AT_ONCE);
-        let (release, clock_ms) = (ReleaseNumber(self.offers.len()), self.channel.stage_clock_ms(self.now_ms));
-        self.offers.push(ReleaseOffer::new(release, health, plan, percentiles, clock_ms));
-        self.channel.published = self.offers.len();
-        self.rollback_target = None;
+    /// Adds a release. `percentiles` has those of all machines for each build.
+    pub(in crate::model) fn publish(&mut self, spec: ReleaseSpec, percentiles: Vec<[u16; MAX_MACHINES]>) {
+        let number = ReleaseNumber(self.releases.len());
+        self.releases.push(ReleaseModel::new(number, spec, percentiles));
+        let plan = spec.rollout.or(self.channel.plan).unwrap_or(RolloutPlan::ALL_AT_ONCE);
+        self.channel.offers.insert(number, ChannelOffer::new(plan));
+        self.channel.rollback_target = None;
+        for machine in &mut self.machines {
+            machine.backups.insert(number, machine.holds.clone());
+        }
     }
 
-    pub(in crate::model) fn set_plan(&mut self, plan: RolloutPlan) {
-        self.plan = Some(plan);
+    /// Checks the seed's response to a command, and applies the command if the seed has signed it.
+    pub(in crate::model) fn command(&mut self, command: ChannelCommand, is_signed: bool) {
+        if self.must_sign(command) == Some(!is_signed) {
+            return self.report(Some(if is_signed {
+                RuleViolation::AcceptedCommand
+            } else {
+                RuleViolation::RefusedCommand
+            }));
+        }
+        match command {
+            _ if !is_signed => {}
+            ChannelCommand::SetPlan(plan) => self.channel.plan = Some(plan),
+            ChannelCommand::SetTurns(turns) => self.channel.turns = turns,
+            ChannelCommand::Pause => {
+                let first_release = ReleaseNumber(self.releases.len());
+                self.channel.pause = Some(ChannelPause { since_ms: self.now_ms, first_release });
+            }
+            ChannelCommand::Resume if self.channel.pause.is_some() => self.channel.end_pause(self.now_ms),
+            ChannelCommand::Resume => self.change_release(self.channel.newest(), ReleaseCommand::Resume),
+            ChannelCommand::Rollback => self.roll_back(self.default_rollback_target().expect("it was checked")),
+            ChannelCommand::OnRelease(age, command) => self.change_release(self.release_by_age(age), command),
+        }
     }
 
-    pub(in crate::model) fn pause(&mut self) {
-        self.channel.paused_at_ms.get_or_insert(self.now_ms);
-        self.disturb();
+    fn change_release(&mut self, release: ReleaseNumber, command: ReleaseCommand) {
+        let channel = &mut self.channel;
+        match (command, channel.offers.get_mut(&release)) {
+            (ReleaseCommand::Yank, _) => _ = channel.yanked.insert(release),
+            (ReleaseCommand::UndoYank, _) => _ = (channel.yanked.remove(&release), channel.recalled.remove(&release)),
+            (ReleaseCommand::SetFloor, _) => channel.floor = Some(release),
+            (ReleaseCommand::RollbackTo { .. }, _) => self.roll_back(release),
+            (ReleaseCommand::Advance, Some(offer)) => offer.open_next(),
+            (ReleaseCommand::SetRollout(plan), Some(offer)) => {
+                *offer = ChannelOffer { is_halted: offer.is_halted, ..ChannelOffer::new(plan) };
+            }
+            (ReleaseCommand::Resume, Some(offer)) => {
+                // The soak time starts again.
+                if std::mem::take(&mut offer.is_halted) {
+                    offer.pass = None;
+                }
+                self.releases[release.0].forgive_failures(&self.machines, self.now_ms);
+            }
+            (_, None) => unreachable!("the seed must refuse {command:?} for a release that is not listed"),
+        }
     }
 
-    /// Ends the pause, and the halt of the newest release.
-    pub(in crate::model) fn resume(&mut self) {
-        let newest = self.rollback_target.unwrap_or(self.channel.newest());
-        self.channel.end_pause(self.now_ms);
-        self.channel.halted.remove(&newest);
-        self.offers[newest.0].forgive_failures();
-        self.has_unanswered_halt = false;
-        self.disturb();
+    /// Recalls every release above the target. A listed target keeps its stages.
+    fn roll_back(&mut self, target: ReleaseNumber) {
+        let channel = &mut self.channel;
+        for release in (target.0 + 1..self.releases.len()).map(ReleaseNumber) {
+            channel.yanked.insert(release);
+            channel.recalled.insert(release);
+            channel.drop_offer(release);
+        }
+        channel.end_pause(self.now_ms);
+        channel.rollback_target = Some(target);
+        if let Some(past) = channel.past.remove(&target) {
+            let pass = past.has_worked().then(|| channel.pass_at(self.now_ms));
+            channel.offers.insert(target, ChannelOffer { pass, ..ChannelOffer::new(RolloutPlan::ALL_AT_ONCE) });
+            // The results of the earlier offer need not count.
+            self.releases[target.0].results.iter_mut().for_each(super::release::MachineResults::forget);
+        }
     }
 
-    pub(in crate::model) fn yank(&mut self, release: ReleaseNumber) {
-        self.channel.yanked.insert(release);
-        self.disturb();
-    }
-
-    /// Checks and adopts a rollback that the seed has signed. `is_named`: the operator gave `--to`.
-    pub(in crate::model) fn roll_back(&mut self, target: ReleaseNumber, is_named: bool) {
-        let offer = &self.offers[target.0];
-        let missed = self.default_rollback_target().filter(|good| !is_named && *good > target);
-        let violation = if self.channel.halted.contains(&target) {
-            Some(RuleViolation::RollbackToHalted { target })
-        } else if !offer.has_succeeded() && offer.has_failed {
-            Some(RuleViolation::RollbackToFailed { target })
-        } else if !offer.has_succeeded() {
-            Some(RuleViolation::RollbackToUnproven { target })
-        } else if !offer.may_be_fully_open() {
-            Some(RuleViolation::RollbackWidens { target })
-        } else if !is_named && self.is_rolled_back() && Some(target) < self.rollback_target {
-            Some(RuleViolation::RollbackRepeats { target })
-        } else {
-            missed.map(|good| RuleViolation::RollbackMissesGood { good, target: Some(target) })
-        };
-        self.violations.extend(violation);
-
-        self.channel.recalled.extend(self.channel.releases().filter(|release| *release > target));
-        self.channel.recalled.remove(&target);
-        self.channel.halted.remove(&target);
-        self.channel.end_pause(self.now_ms);
-        self.offers[target.0].open_to_all();
-        (self.rollback_target, self.has_unanswered_halt) = (Some(target), false);
-        self.disturb();
-    }
-
-    /// The release that a rollback without `--to` must reach at least. `None` after a rollback: given twice, the
-    /// command goes back once.
+    /// The last known good release before the newest offer. Given twice, a rollback goes back once.
     fn default_rollback_target(&self) -> Option<ReleaseNumber> {
-        let good = self.listed_good().map(|offer| offer.release).find(|good| *good < self.channel.newest());
-        good.filter(|_| !self.is_rolled_back())
+        let channel = &self.channel;
+        let good = channel.listed().skip(1).find(|release| channel.is_good(*release));
+        if channel.is_rolled_back() { channel.rollback_target } else { good }
     }
 
-    fn is_rolled_back(&self) -> bool {
-        self.channel.recalled.contains(&self.channel.newest())
-    }
-
-    /// Checks that the seed was allowed to refuse a command.
-    pub(in crate::model) fn refused(&mut self, command: ChannelCommand) {
-        let is_allowed = match command {
-            ChannelCommand::Publish { .. } => false,
-            ChannelCommand::SetPlan(plan) => self.plan == Some(plan),
-            ChannelCommand::Pause => self.channel.is_paused() || self.has_unanswered_halt,
-            ChannelCommand::Resume => !self.channel.is_paused(),
-            ChannelCommand::Yank { age } => self.channel.is_withdrawn(self.release_by_age(age)),
-            ChannelCommand::RollbackTo { age } => {
-                let target = self.release_by_age(age);
-                let is_lower = target < self.rollback_target.unwrap_or(self.channel.newest());
-                !(is_lower && self.channel.is_usable(target) && self.offers[target.0].must_be_good())
-            }
+    /// Whether the seed must sign a command or must refuse it; `None` if it may do either.
+    fn must_sign(&self, command: ChannelCommand) -> Option<bool> {
+        let channel = &self.channel;
+        let (release, command) = match command {
+            ChannelCommand::SetPlan(plan) => return Some(channel.plan != Some(plan)),
+            ChannelCommand::SetTurns(turns) => return Some(channel.turns != turns),
+            ChannelCommand::Pause => return Some(channel.pause.is_none()),
+            ChannelCommand::Resume => return Some(channel.pause.is_some() || channel.is_halted(channel.newest())),
             ChannelCommand::Rollback => {
-                let good = self.default_rollback_target();
-                self.violations.extend(good.map(|good| RuleViolation::RollbackMissesGood { good, target: None }));
-                true
+                return self.default_rollback_target().map_or(Some(false), |target| self.must_roll_back(target, false));
             }
+            ChannelCommand::OnRelease(age, command) => (self.release_by_age(age), command),
         };
-        if !is_allowed {
-            self.violations.push(RuleViolation::RefusedCommand { command });
-        }
+        let offer = channel.offers.get(&release);
+        Some(match command {
+            ReleaseCommand::Yank => !channel.yanked.contains(&release),
+            ReleaseCommand::UndoYank => channel.yanked.contains(&release),
+            ReleaseCommand::SetFloor => Some(release) > channel.floor && release <= channel.newest(),
+            ReleaseCommand::Resume => offer.is_some(),
+            ReleaseCommand::Advance => {
+                let is_usable = channel.is_active(release) && !channel.is_below_floor(release);
+                is_usable && offer.is_some_and(|offer| !offer.is_last_stage())
+            }
+            ReleaseCommand::SetRollout(plan) if offer?.plan == plan && offer?.is_last_stage() => return None,
+            ReleaseCommand::SetRollout(_) => true,
+            ReleaseCommand::RollbackTo { is_confirmed } => return self.must_roll_back(release, is_confirmed),
+        })
     }
 
-    /// Checks and adopts a halt that the seed has signed.
-    pub(in crate::model) fn halted(&mut self, release: ReleaseNumber) {
-        if !self.offers[release.0].has_failed {
-            self.violations.push(RuleViolation::NeedlessHalt { release });
-        }
-        self.channel.halted.insert(release);
-        self.has_unanswered_halt = true;
-        self.disturb();
-    }
-
-    /// Checks that the newest release is halted if it must be. An older one may have left the list instead.
-    pub(super) fn check_halt(&mut self) {
-        let Some(offer) = self.offers.last() else { return };
-        if self.channel.is_usable(offer.release)
-            && !self.channel.is_paused()
-            && let Some((failures, results)) = offer.must_halt(&self.machines)
-        {
-            self.violations.push(RuleViolation::MissedHalt { release: offer.release, failures, results });
-        }
-    }
-
-    pub(in crate::model) fn set_held(&mut self, machine: MachineId, is_held: bool) {
-        let machine = &mut self.machines[machine.0];
-        if machine.is_held != is_held {
-            (machine.is_held, machine.hold_changed_ms) = (is_held, self.now_ms);
-            self.disturb();
-        }
-    }
-
-    /// Notes an `install --now`, which skips the stages of the newest release that the machine knows, and nothing else.
-    pub(in crate::model) fn install_now(&mut self, machine: MachineId, head_version: u64) {
-        let known = self.known_channel(head_version);
-        let Some(release) = known.releases().find(|release| !known.is_withdrawn(*release)) else { return };
-        let machine = &mut self.machines[machine.0];
-        if machine.is_held || known.is_paused() || known.halted.contains(&release) {
-            machine.once_forced.insert(release);
+    fn must_roll_back(&self, target: ReleaseNumber, is_confirmed: bool) -> Option<bool> {
+        let channel = &self.channel;
+        let listed = channel.offers.get(&target);
+        let offer = listed.or(channel.past.get(&target)).expect("every release was offered");
+        let is_usable = channel.is_active(target) && !channel.is_below_floor(target) && target <= channel.newest();
+        let would_widen = listed.is_none() && !offer.is_open_to_all();
+        if !is_usable || would_widen || !(offer.has_worked() || is_confirmed) {
+            Some(false)
+        } else if target == channel.newest() {
+            // There is something to do only if a pause ends, or a yank was undone.
+            None
         } else {
-            machine.forced.insert(release);
+            Some(true)
         }
     }
 }

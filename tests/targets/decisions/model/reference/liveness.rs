@@ -1,52 +1,57 @@
-//! Liveness: the release that each machine must run once the faults have ended, and the views of it.
+//! Liveness: the release that each machine must run once it has had time, and the views of it.
 
-use super::{MachineModel, REPORT_DEADLINE_MS, ReferenceModel};
-use crate::model::history::{MachineId, ReleaseNumber};
+use super::machine::MachineModel;
+use super::safety::MachineView;
+use super::{CONNECT_DEADLINE_MS, INSTALL_DEADLINE_MS, REPORT_DEADLINE_MS, ReferenceModel, TIMER_DEADLINE_MS};
+use crate::model::history::{DeploymentRing, HOUR_MS, MachineId, ReleaseNumber, WINDOW_INTERVAL_MS};
 use crate::model::violation::RuleViolation;
 
 impl ReferenceModel {
-    /// Time in which any release so far passes all its stages, if each stage succeeds at once.
-    fn rollout_deadline_ms(&self) -> u64 {
-        let longest_soak_ms = |stage| self.offers.iter().filter_map(|offer| offer.plan.soak_ms(stage)).max();
-        (0..).map_while(longest_soak_ms).map(|soak_ms| soak_ms + REPORT_DEADLINE_MS).sum()
+    /// Checks that the seed and all machines have done what they have had time for.
+    pub(in crate::model) fn check_deadlines(&mut self) {
+        let late =
+            || self.machines.iter().find_map(|host| self.check_attempt(host).or_else(|| self.check_target(host)));
+        self.report(self.check_progress().or_else(late));
     }
 
-    /// Time in which the newest release must open all its stages in a fault-free fleet; 0 if it need not.
-    pub(in crate::model) fn newest_rollout_deadline_ms(&self) -> u64 {
-        let offer = &self.offers[self.channel.newest().0];
-        let soak_times = (0..).map_while(|stage| offer.plan.soak_ms(stage));
-        let is_under_way = self.channel.is_usable(offer.release) && !self.channel.is_paused();
-        if is_under_way { soak_times.map(|soak_ms| soak_ms + REPORT_DEADLINE_MS).sum() } else { 0 }
+    fn check_attempt(&self, host: &MachineModel) -> Option<RuleViolation> {
+        let attempt = host.attempt.filter(|_| host.has_run(host.attempted_ms, INSTALL_DEADLINE_MS, self.now_ms))?;
+        Some(RuleViolation::StuckAttempt { machine: host.id, release: attempt.release })
     }
 
-    pub(in crate::model) fn has_newest_everywhere(&self) -> bool {
-        self.machines.iter().all(|machine| machine.committed == Some(self.channel.newest()))
-    }
-
-    /// Checks that a fault-free fleet follows a series of good releases. In each stage, a release may wait for the one
-    /// that is furthest before its own soak time counts, so the fleet may be two rollouts behind.
-    pub(in crate::model) fn check_starvation(&mut self) {
-        let is_ready = |machine: &MachineModel| !machine.is_held && machine.reachable_since_ms.is_some();
-        if self.channel.is_paused() || self.has_unanswered_halt || !self.machines.iter().all(is_ready) {
-            return;
+    /// Checks that a machine has the newest release that it can have.
+    fn check_target(&self, host: &MachineModel) -> Option<RuleViolation> {
+        let view = MachineView { model: self, host, known: &self.channel, committed: host.committed };
+        let target = view.target().filter(|_| host.is_settled && host.attempt.is_none())?;
+        let connected_ms = host.reachable_since_ms? + CONNECT_DEADLINE_MS;
+        let mut since_ms = connected_ms.max(host.changed_ms).max(self.channel_changed_ms).max(host.disk_full_until_ms);
+        if view.takes_turns() {
+            since_ms = since_ms.max(self.turn_due_ms(view, target)?);
         }
-        let series = self.offers[self.first_undisturbed..].iter().rev();
-        let series = series.take_while(|offer| offer.must_complete(&self.machines));
-        let deadline_ms = 2 * self.rollout_deadline_ms() + REPORT_DEADLINE_MS;
-        let clock_ms = self.channel.stage_clock_ms(self.now_ms);
-        // The newest release has a rule of its own.
-        let Some(offer) = series.skip(1).find(|offer| offer.published_ms + deadline_ms <= clock_ms) else { return };
-        let overdue = offer.release;
-        let starved = self.machines.iter().filter(|machine| machine.committed < Some(overdue));
-        self.violations.extend(starved.map(|machine| RuleViolation::StarvedMachine {
-            machine: machine.id,
-            runs: machine.current,
-            overdue,
-        }));
+        // Each failed attempt at a newer release may end in a closed window.
+        let waits_for_window = host.spec.has_windows && !view.needs_release() && !view.is_urgent(target);
+        let window_ms = if waits_for_window { WINDOW_INTERVAL_MS } else { 0 };
+        let is_late = since_ms.max(host.attempted_ms).saturating_add(window_ms + INSTALL_DEADLINE_MS) <= self.now_ms;
+        is_late.then_some(RuleViolation::MissedRelease { machine: host.id, runs: host.current, target })
     }
 
-    /// Checks a machine of the converged fleet: its disk against the rules, and both views against its disk.
-    pub(in crate::model) fn check_converged(
+    /// The time by which a machine has had its turn; `None` if it may wait for ever. An update waits for an absent
+    /// machine that may hold a turn, and after a failure in the group. A rollback waits for neither.
+    fn turn_due_ms(&self, view: MachineView<'_>, target: ReleaseNumber) -> Option<u64> {
+        let first = view.committed.unwrap_or(target).min(target);
+        let has_failed =
+            self.releases[first.0..].iter().flat_map(|release| &release.results).any(|on| on.has_ever_failed);
+        let all_connected = self.machines.iter().all(|other| other.is_connected(self.now_ms));
+        let active_ms = |other: &MachineModel| match other.reachable_since_ms {
+            Some(since_ms) => other.attempted_ms.max(since_ms + CONNECT_DEADLINE_MS),
+            None => other.last_reachable_ms,
+        };
+        let last_ms = self.machines.iter().map(active_ms).max()?.max(self.channel_changed_ms);
+        (view.needs_release() || (all_connected && !has_failed)).then_some(last_ms + TIMER_DEADLINE_MS)
+    }
+
+    /// Checks the views of a machine that is not installing against its disk.
+    pub(in crate::model) fn check_views(
         &mut self,
         machine: MachineId,
         disk: Option<ReleaseNumber>,
@@ -55,53 +60,65 @@ impl ReferenceModel {
     ) {
         let host = &self.machines[machine.0];
         assert_eq!(host.current, disk, "the model was told of every switch");
-        let is_uncommitted = host.committed.is_none();
         // A first release that has failed stays on the disk, but does not run.
-        let has_failed = is_uncommitted && disk.is_some_and(|disk| !self.offers[disk.0].health.works_on(machine));
+        let has_failed = disk.is_some_and(|disk| !self.release(disk).spec.health.works_on(machine));
         let is_right = |shown: Option<ReleaseNumber>| shown == disk || (has_failed && shown.is_none());
-        let wrong_view = match disk {
-            Some(disk) if is_uncommitted && !has_failed && status.is_none() && self.channel.is_withdrawn(disk) => {
-                Some(RuleViolation::UnlistedRelease { machine, disk })
-            }
-            _ if !is_right(status) => Some(RuleViolation::WrongStatus { machine, disk, status }),
-            _ if !is_right(fleet) => Some(RuleViolation::WrongFleetView { machine, disk, fleet }),
-            _ => None,
+        let is_reported = host.is_settled && host.has_reported(host.attempted_ms, self.now_ms);
+        self.report(match () {
+            () if host.recovery.is_some() => None,
+            () if !is_right(status) => Some(RuleViolation::WrongStatus { machine, disk, status }),
+            () => (is_reported && !is_right(fleet)).then_some(RuleViolation::WrongFleetView { machine, disk, fleet }),
+        });
+    }
+
+    /// Checks that the fleet view shows a failure of the newest release, also while the machine retries it.
+    pub(in crate::model) fn check_shown_failure(&mut self, machine: MachineId, shows_failure: impl FnOnce() -> bool) {
+        let (host, release) = (&self.machines[machine.0], self.channel.newest());
+        let is_standing = self.release(release).on(host).reported() == Some(false)
+            && !self.channel.yanked.contains(&release)
+            && host.current <= Some(release)
+            && host.is_settled
+            && host.is_connected(self.now_ms)
+            && self.has_elapsed(self.channel_changed_ms, REPORT_DEADLINE_MS)
+            && !host.holds.everything
+            && host.holds.releases.is_empty();
+        self.report((is_standing && !shows_failure()).then_some(RuleViolation::HiddenFailure { machine, release }));
+    }
+
+    /// Time in which all deadlines pass after the faults have ended, unless a stage opens.
+    pub(in crate::model) fn settling_time_ms(&self) -> u64 {
+        let has_windows = self.machines.iter().any(|host| host.spec.has_windows);
+        2 * HOUR_MS + if has_windows { WINDOW_INTERVAL_MS } else { 0 }
+    }
+
+    /// Time in which the newest release must reach all machines of a fleet without faults; `None` if it need not.
+    pub(in crate::model) fn rollout_deadline_ms(&self) -> Option<u64> {
+        let (channel, newest) = (&self.channel, self.channel.newest());
+        let (release, offer) = (self.release(newest), channel.offers[&newest]);
+        let is_willing = |host: &MachineModel| {
+            release.spec.health.works_on(host.id)
+                && release.percentile(host).is_some()
+                && !(host.is_terminated || host.holds.covers(newest) || release.on(host).has_ever_failed)
+                && (host.current <= Some(newest) || channel.rollback_target == Some(newest))
         };
-        let wrong_release = self.check_target(host).or_else(|| self.check_fallback(host)).filter(|_| !host.is_held);
-        self.violations.extend(wrong_release.into_iter().chain(wrong_view));
+        // A percentage is widened until it has a machine. A label that has none blocks the rollout.
+        let has_canary =
+            offer.first_percent.is_some() || self.machines.iter().any(|host| host.spec.ring == DeploymentRing::Lab);
+        let is_under_way = channel.is_active(newest) && channel.pause.is_none() && release.min_from().is_none();
+        let turns_ms = channel.turns.map_or(0, |_| self.machines.len() as u64 * WINDOW_INTERVAL_MS);
+        let stages = offer.stage..=offer.plan.last_stage();
+        let deadline_ms =
+            stages.map(|stage| offer.plan.soak_ms(stage).unwrap_or(0) + self.settling_time_ms() + turns_ms).sum();
+        (is_under_way && has_canary && self.machines.iter().all(is_willing)).then_some(deadline_ms)
     }
 
-    /// Checks that a machine has the release that the operator chose last, if nothing is in its way.
-    fn check_target(&self, host: &MachineModel) -> Option<RuleViolation> {
-        let (machine, runs) = (host.id, host.current);
-        let target = self.rollback_target.unwrap_or(self.channel.newest());
-        let offer = &self.offers[target.0];
-        if runs == Some(target) || self.channel.is_paused() || !self.channel.is_usable(target) {
-            None
-        } else if self.rollback_target.is_some() {
-            offer.health.works_on(machine).then_some(RuleViolation::MissedRollback { machine, runs, target })
-        } else if !offer.must_complete(&self.machines) {
-            None
-        } else if self.has_unanswered_halt {
-            Some(RuleViolation::FixBlockedByHalt { machine, fix: target })
-        } else {
-            Some(RuleViolation::MissedNewest { machine, runs, newest: target })
-        }
+    pub(in crate::model) fn has_newest_everywhere(&self) -> bool {
+        self.machines.iter().all(|host| host.committed == Some(self.channel.newest()))
     }
 
-    /// Checks that a machine has at least the newest good release that works on it.
-    fn check_fallback(&self, host: &MachineModel) -> Option<RuleViolation> {
-        let machine = host.id;
-        let good = self.listed_good().find(|offer| offer.health.works_on(machine))?.release;
-        match host.current.filter(|runs| self.offers[runs.0].health.works_on(machine)) {
-            None => Some(RuleViolation::NothingWorks { machine, runs: host.current, good }),
-            Some(runs) if self.channel.recalled.contains(&runs) => {
-                Some(RuleViolation::KeptRecalled { machine, runs, good })
-            }
-            Some(runs) if runs < good && !self.channel.is_paused() => {
-                Some(RuleViolation::MissedGoodRelease { machine, runs, good })
-            }
-            Some(_) => None,
-        }
+    /// Checks the fleet after [`ReferenceModel::rollout_deadline_ms`].
+    pub(in crate::model) fn check_rollout(&mut self) {
+        let release = self.channel.newest();
+        self.report((!self.has_newest_everywhere()).then_some(RuleViolation::IncompleteRollout { release }));
     }
 }

@@ -1,63 +1,180 @@
 //! Safety: the releases that a machine may start, and the ways in which an attempt may end.
 
-use super::{ChannelState, MachineModel, ReferenceModel};
-use crate::model::history::{MachineId, ReleaseNumber};
-use crate::model::violation::RuleViolation;
+use super::ReferenceModel;
+use super::channel::ChannelState;
+use super::machine::{MachineAttempt, MachineModel};
+use crate::model::history::{DeploymentRing, HOUR_MS, MachineId, ReleaseNumber, WINDOW_INTERVAL_MS};
+use crate::model::violation::{InstallBar, RuleViolation};
+
+/// A machine that decides by what it knows of the channel, and by the release that it takes for committed.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct MachineView<'a> {
+    pub(super) model: &'a ReferenceModel,
+    pub(super) host: &'a MachineModel,
+    pub(super) known: &'a ChannelState,
+    pub(super) committed: Option<ReleaseNumber>,
+}
+
+impl MachineView<'_> {
+    /// Whether the machine has no release, or a recalled one. It then waits for no window, and takes a good release even
+    /// in a pause.
+    pub(super) fn needs_release(self) -> bool {
+        self.committed.is_none_or(|committed| self.known.recalled.contains(&committed))
+    }
+
+    pub(super) fn takes_turns(self) -> bool {
+        self.known.turns.is_some() && self.host.spec.ring == DeploymentRing::Shop && self.committed.is_some()
+    }
+
+    /// Whether a critical release lies on the way to `target`.
+    pub(super) fn is_urgent(self, target: ReleaseNumber) -> bool {
+        let way = self.model.releases[..=target.0].iter().filter(|release| Some(release.number) > self.committed);
+        let mut fixes = way.chain([self.model.release(target)]).filter(|release| release.spec.is_critical);
+        fixes.any(|fix| !self.known.yanked.contains(&fix.number) && fix.percentile(self.host).is_some())
+    }
+
+    fn is_too_old_for(self, release: ReleaseNumber) -> bool {
+        self.committed.is_some() && self.committed < self.model.release(release).min_from()
+    }
+
+    /// The reason for which the machine must not run a release, whatever the rollout is.
+    fn release_bar(self, release: ReleaseNumber) -> Option<InstallBar> {
+        let (known, holds) = (self.known, &self.host.holds);
+        first_bar([
+            (known.yanked.contains(&release), InstallBar::Yanked),
+            (known.is_halted(release), InstallBar::Halted),
+            (known.is_below_floor(release), InstallBar::BelowFloor),
+            (self.model.release(release).percentile(self.host).is_none(), InstallBar::NoBuild),
+            (holds.everything || (holds.covers(release) && self.host.forced.is_none()), InstallBar::Held),
+        ])
+    }
+
+    /// The reason for which an offer is not for the machine. A window or a turn only delays it.
+    fn offer_bar(self, target: ReleaseNumber) -> Option<InstallBar> {
+        let (known, host) = (self.known, self.host);
+        let Some(offer) = known.offers.get(&target) else { return Some(InstallBar::NotOffered) };
+        let is_reached = |percentile| offer.stage_of(host.spec.ring, percentile) <= offer.stage;
+        let is_reached = self.model.release(target).percentile(host).is_some_and(is_reached);
+        let may_downgrade = self.needs_release() || known.rollback_target == Some(target);
+        self.release_bar(target).or(first_bar([
+            (Some(target) <= self.committed && !may_downgrade, InstallBar::Downgrade),
+            (!is_reached && host.forced != Some(target), InstallBar::ClosedStage),
+            (known.pause.is_some() && !(self.needs_release() && known.is_good(target)), InstallBar::Paused),
+        ]))
+    }
+
+    /// The newest release that the machine must want: nothing bars it or a step to it, and none of them has failed here.
+    pub(super) fn target(self) -> Option<ReleaseNumber> {
+        let has_failed = |release: ReleaseNumber| self.model.release(release).on(self.host).has_ever_failed;
+        let is_in_reach = |target: ReleaseNumber| {
+            let mut way = (0..=target.0).rev().map(ReleaseNumber);
+            let blocked_or_first = way.find(|release| {
+                has_failed(*release) || self.release_bar(*release).is_some() || !self.is_too_old_for(*release)
+            });
+            blocked_or_first.is_some_and(|release| !has_failed(release) && self.release_bar(release).is_none())
+        };
+        let mut listed = self.known.listed().filter(|target| Some(*target) != self.committed);
+        listed.find(|target| self.offer_bar(*target).is_none() && is_in_reach(*target))
+    }
+
+    /// The reason for which the machine must not start `release` now, for its own sake or as a step.
+    fn install_bar(self, release: ReleaseNumber) -> Option<InstallBar> {
+        let bar_towards = |target: ReleaseNumber| {
+            let is_forced = self.host.forced == Some(target);
+            let is_open = !self.host.spec.has_windows || self.model.now_ms % WINDOW_INTERVAL_MS < HOUR_MS;
+            let may_begin = is_open || is_forced || self.needs_release() || self.is_urgent(target);
+            let is_superseded =
+                self.host.forced.is_none() && self.host.recovery.is_none() && self.target() > Some(target);
+            self.offer_bar(target)
+                .or(first_bar([(!may_begin, InstallBar::OutsideWindow), (is_superseded, InstallBar::Superseded)]))
+        };
+        let mut further = self.known.listed().filter(|target| *target > release && self.is_too_old_for(*target));
+        let is_step = Some(release) > self.committed && further.any(|target| bar_towards(target).is_none());
+        self.release_bar(release)
+            .or(self.is_too_old_for(release).then_some(InstallBar::SkippedStep))
+            .or_else(|| bar_towards(release).filter(|_| !is_step))
+    }
+}
+
+fn first_bar<const N: usize>(bars: [(bool, InstallBar); N]) -> Option<InstallBar> {
+    bars.into_iter().find_map(|(applies, bar)| applies.then_some(bar))
+}
 
 impl ReferenceModel {
     /// Checks and adopts a switch of `current`.
     pub(in crate::model) fn switched(&mut self, machine: MachineId, release: ReleaseNumber, head_version: u64) {
         let known = self.known_channel(head_version);
         let host = &self.machines[machine.0];
-        let violation = match host.current {
-            Some(from) if from != release && host.committed == Some(release) => self.check_revert(host, from, &known),
-            _ => check_gates(host, release, &known).or_else(|| self.check_rollout(host, release, &known)),
-        };
-        let is_in_turn = violation.is_none() && self.offers[release.0].may_reach(host);
-        let host = &mut self.machines[machine.0];
-        (host.current, host.is_in_turn) = (Some(release), is_in_turn && !host.forced.contains(&release));
-        self.violations.extend(violation);
-    }
-
-    /// Checks the return from a probation to the committed release, which waits for no gate.
-    fn check_revert(&self, host: &MachineModel, from: ReleaseNumber, known: &ChannelState) -> Option<RuleViolation> {
-        let is_needed = known.is_withdrawn(from) || !self.offers[from.0].health.works_on(host.id);
-        (!is_needed).then_some(RuleViolation::NeedlessRevert { machine: host.id, from })
-    }
-
-    /// Checks the pause and the stages.
-    fn check_rollout(
-        &self,
-        host: &MachineModel,
-        release: ReleaseNumber,
-        known: &ChannelState,
-    ) -> Option<RuleViolation> {
-        let (machine, offer) = (host.id, &self.offers[release.0]);
-        let stage = offer.stage_of(host);
-        // Such a machine gets a good release even in a pause.
-        let needs_release = host.committed.is_none_or(|committed| known.recalled.contains(&committed));
-        let is_fallback = needs_release && release < known.newest();
-        let is_due = offer.is_due(host, known.stage_clock_ms(self.now_ms));
-        let is_reached = is_due && offer.may_reach(host);
-        if known.is_paused() && !(needs_release && offer.may_be_good()) {
-            Some(if is_fallback {
-                RuleViolation::UnprovenFallback { machine, release }
-            } else {
-                RuleViolation::PausedInstall { machine, release }
-            })
-        } else if is_reached || host.forced.contains(&release) {
-            None
-        } else if is_fallback {
-            Some(RuleViolation::UnprovenFallback { machine, release })
-        } else if is_due && offer.has_failed_before(stage, &self.machines) {
-            Some(RuleViolation::IgnoredCanary { machine, release, stage })
-        } else if is_due {
-            Some(RuleViolation::UnearnedStage { machine, release, stage })
-        } else if host.once_forced.contains(&release) {
-            Some(RuleViolation::LeftoverInstallNow { machine, release })
+        let must_leave =
+            |from: &ReleaseNumber| known.yanked.contains(from) || !self.release(*from).spec.health.works_on(machine);
+        // A node whose disk has changed may return to any release that has passed here.
+        let is_recovery = host.recovery.is_some()
+            && self.release(release).on(host).may_have_passed
+            && (host.current == Some(release) || host.current.as_ref().is_some_and(must_leave));
+        let is_revert = host.committed == Some(release) && host.current != Some(release);
+        if host.is_rolling_back {
+            self.roll_back_locally(machine, release, &known);
+        } else if is_recovery {
+            let host = &mut self.machines[machine.0];
+            host.recovery.get_or_insert_default().push(host.committed);
+            (host.committed, host.attempt) = (Some(release), None);
+        } else if is_revert || host.attempt.is_some_and(|attempt| attempt.release != release) {
+            let from = host.current.filter(|from| !is_revert || !must_leave(from));
+            self.report(from.map(|from| RuleViolation::NeedlessRevert { machine, from }));
+            self.machines[machine.0].attempt = None;
         } else {
-            Some(RuleViolation::EarlyStage { machine, release, stage })
+            self.begin_attempt(machine, release, &known, head_version);
         }
+        let host = &mut self.machines[machine.0];
+        (host.current, host.attempted_ms) = (Some(release), self.now_ms);
+    }
+
+    fn begin_attempt(&mut self, machine: MachineId, release: ReleaseNumber, known: &ChannelState, head_version: u64) {
+        let host = &self.machines[machine.0];
+        let view = MachineView { model: self, host, known, committed: host.committed };
+        let mut beliefs = host.recovery.iter().flatten();
+        let is_believed =
+            beliefs.any(|committed| MachineView { committed: *committed, ..view }.install_bar(release).is_none());
+        let has_turn = view.takes_turns() && host.forced.is_none() && host.recovery.is_none() && !host.was_relabelled;
+        let is_out_of_turn = has_turn && self.is_out_of_turn(view, head_version);
+        let bar =
+            view.install_bar(release).filter(|_| !is_believed).or(is_out_of_turn.then_some(InstallBar::OutOfTurn));
+        self.report(bar.map(|bar| RuleViolation::ForbiddenInstall(machine, release, bar)));
+        self.releases[release.0].results[machine.0].has_begun = true;
+        let host = &mut self.machines[machine.0];
+        host.attempt = Some(MachineAttempt { release, has_turn });
+        // `install --now` lifts the hold on a release.
+        if host.holds.releases.remove(&release) {
+            host.note_change(self.now_ms);
+        }
+    }
+
+    /// Whether other machines certainly hold all turns. A rollback does not wait for one that is away.
+    fn is_out_of_turn(&self, view: MachineView<'_>, head_version: u64) -> bool {
+        let since_known = self.signed.range(head_version..).map(|(_, state)| state).chain([view.known]);
+        let limit = since_known.map(|state| state.turns.unwrap_or(usize::MAX)).max();
+        let holders = self.machines.iter().filter(|other| {
+            other.attempt.is_some_and(|attempt| attempt.has_turn)
+                && (!view.needs_release() || other.is_connected(self.now_ms))
+        });
+        // A machine keeps its turn from one install to the next, also one that it got under another limit.
+        Some(holders.count()) >= limit && view.host.has_reported(view.host.attempted_ms, self.now_ms)
+    }
+
+    /// Checks and adopts an operator's rollback, which holds the releases that it leaves.
+    fn roll_back_locally(&mut self, machine: MachineId, target: ReleaseNumber, known: &ChannelState) {
+        let bar = first_bar([
+            (known.yanked.contains(&target), InstallBar::Yanked),
+            (known.is_below_floor(target), InstallBar::BelowFloor),
+        ]);
+        self.report(bar.map(|bar| RuleViolation::ForbiddenInstall(machine, target, bar)));
+        let host = &mut self.machines[machine.0];
+        let left = host.current.expect("a rollback leaves a release");
+        let between = known.listed().filter(|other| target < *other && *other < left && !known.yanked.contains(other));
+        host.holds.releases.extend(between.chain([left]));
+        (host.committed, host.attempt) = (Some(target), None);
+        host.note_change(self.now_ms);
+        self.releases[left.0].results[machine.0].cast_doubt();
     }
 
     /// Checks and adopts the end of a probation.
@@ -68,50 +185,42 @@ impl ReferenceModel {
         passed: bool,
         head_version: u64,
     ) {
-        if passed && self.known_channel(head_version).yanked.contains(&release) {
-            self.violations.push(RuleViolation::YankedCommit { machine, release });
+        let host = &self.machines[machine.0];
+        let (is_recovery, works) = (host.recovery.is_some(), self.release(release).spec.health.works_on(machine));
+        if passed && !is_recovery && self.known_channel(head_version).yanked.contains(&release) {
+            self.report(Some(RuleViolation::YankedCommit { machine, release }));
         }
-        let (host, offer) = (&mut self.machines[machine.0], &mut self.offers[release.0]);
-        if passed != offer.health.works_on(machine) {
-            self.violations.push(RuleViolation::WrongVerdict { machine, release, passed });
+        if works && !passed && is_recovery {
+            // A person who has moved `current` back has rejected the release.
+            return self.releases[release.0].results[machine.0].cast_doubt();
         }
-        offer.record(host, passed, self.now_ms);
-        if passed {
-            host.committed = Some(release);
-        }
-        if host.forced.remove(&release) {
-            host.once_forced.insert(release);
-        }
-    }
-
-    /// Checks that a failure of the newest release stays in the fleet view while the machine retries it.
-    pub(in crate::model) fn check_shown_failure(&mut self, machine: MachineId, shows_failure: bool) {
-        let release = self.channel.newest();
-        let has_failed = self.offers[release.0].results.get(&machine).is_some_and(|result| !result.passed);
+        self.report((passed != works).then_some(RuleViolation::WrongVerdict { machine, release, passed }));
+        self.releases[release.0].record(machine, passed, self.now_ms);
         let host = &mut self.machines[machine.0];
-        if !has_failed || host.is_held || host.reachable_since_ms.is_none() || !self.channel.is_usable(release) {
-            host.shown_failure = None;
-        } else if shows_failure {
-            host.shown_failure = Some(release);
-        } else if host.shown_failure == Some(release) && host.current == Some(release) {
-            self.violations.push(RuleViolation::HiddenFailure { machine, release });
+        (host.attempt, host.attempted_ms) = (None, self.now_ms);
+        if passed {
+            (host.committed, host.recovery) = (Some(release), None);
+            host.note_change(self.now_ms);
         }
     }
-}
 
-/// Checks the gates that no command skips.
-fn check_gates(host: &MachineModel, release: ReleaseNumber, known: &ChannelState) -> Option<RuleViolation> {
-    let machine = host.id;
-    if known.yanked.contains(&release) {
-        Some(RuleViolation::YankedInstall { machine, release })
-    } else if known.recalled.contains(&release) {
-        Some(RuleViolation::RecalledInstall { machine, release })
-    } else if known.halted.contains(&release) {
-        Some(RuleViolation::HaltedInstall { machine, release })
-    } else if host.is_held {
-        Some(RuleViolation::HeldInstall { machine, release })
-    } else {
-        let from = host.committed.filter(|from| *from > release && !known.recalled.contains(from))?;
-        Some(RuleViolation::NeedlessDowngrade { machine, from, to: release })
+    /// Notes that a rollback has ended, so that the node's belief agrees with its disk.
+    pub(in crate::model) fn rolled_back(&mut self, machine: MachineId) {
+        let host = &mut self.machines[machine.0];
+        if host.recovery.take().is_some() {
+            host.note_change(self.now_ms);
+        }
+    }
+
+    /// Checks and adopts the end of a probation without a verdict: the release is yanked, and there is no other.
+    pub(in crate::model) fn abandoned(&mut self, machine: MachineId, from: ReleaseNumber, head_version: u64) {
+        let host = &self.machines[machine.0];
+        let is_alone = host.committed.is_none() || host.recovery.is_some();
+        if !is_alone || !self.known_channel(head_version).yanked.contains(&from) {
+            self.report(Some(RuleViolation::NeedlessRevert { machine, from }));
+        }
+        let host = &mut self.machines[machine.0];
+        (host.committed, host.attempt, host.recovery) = (None, None, None);
+        host.note_change(self.now_ms);
     }
 }

@@ -1,0 +1,64 @@
+//! Hand-written histories, and shrunk ones that once broke a rule.
+
+use semver::Version;
+use updraft_simulation::virtual_network::ObservedEvent;
+
+use super::driver::play;
+use super::history::{
+    ChannelCommand, DiskFault, FleetHistory, HistoryStep, MINUTE_MS, MachineAction, MachineId, MachineSpec,
+    ReleaseCommand, ReleaseHealth, ReleaseSpec, SECOND_MS, StopKind,
+};
+use super::transcript::{RunTranscript, TranscriptEntry};
+
+const PUBLISH: HistoryStep = HistoryStep::Publish(ReleaseSpec::PLAIN);
+const PUBLISH_BAD: HistoryStep = HistoryStep::Publish(ReleaseSpec { health: ReleaseHealth::Bad, ..ReleaseSpec::PLAIN });
+const YANK: HistoryStep = HistoryStep::Channel(ChannelCommand::OnRelease(0, ReleaseCommand::Yank));
+const UNDO_YANK: HistoryStep = HistoryStep::Channel(ChannelCommand::OnRelease(0, ReleaseCommand::UndoYank));
+const LONG_WAIT: HistoryStep = HistoryStep::Wait { ms: 2 * MINUTE_MS };
+/// Ends within the probation of a release that was just published.
+const SHORT_WAIT: HistoryStep = HistoryStep::Wait { ms: 10 * SECOND_MS };
+
+/// Plays a history, which must break no rule.
+fn check(machines: &[MachineSpec], steps: &[HistoryStep]) -> RunTranscript {
+    let run = play(&FleetHistory { network_seed: 1, machines: machines.to_vec(), steps: steps.to_vec() });
+    assert!(!run.has_violation(), "{run}");
+    run
+}
+
+/// A simulation that restarted installs from the beginning would break no rule.
+#[test]
+fn a_simulated_probation_continues_after_a_power_loss() {
+    let power_loss = HistoryStep::Machine(0, MachineAction::Restart(StopKind::PowerLoss));
+    let run = check(&[MachineSpec::PLAIN], &[PUBLISH, SHORT_WAIT, power_loss]);
+    let entries: Vec<_> = run
+        .entries()
+        .filter(|entry| matches!(entry, TranscriptEntry::Action(..) | TranscriptEntry::Event(..)))
+        .collect();
+    let (machine, version) = (MachineId(0), Version::new(1, 1, 0));
+    let expected = [
+        &TranscriptEntry::Event(machine, ObservedEvent::Switched(version.clone())),
+        &TranscriptEntry::Action(machine, MachineAction::Restart(StopKind::PowerLoss)),
+        &TranscriptEntry::Event(machine, ObservedEvent::Passed(version)),
+    ];
+    assert_eq!(entries[..3], expected);
+}
+
+#[test]
+fn a_release_that_is_found_in_place_is_no_success_before_its_probation_ends() {
+    let lose_database = HistoryStep::Machine(0, MachineAction::Tamper(DiskFault::LoseDatabase));
+    check(&[MachineSpec::PLAIN], &[PUBLISH_BAD, SHORT_WAIT, lose_database]);
+}
+
+#[test]
+fn a_first_release_that_is_yanked_on_probation_is_no_success() {
+    let hold = HistoryStep::Machine(0, MachineAction::Hold);
+    let (join, stop) =
+        (HistoryStep::Join(MachineSpec::PLAIN), HistoryStep::Machine(1, MachineAction::Stop(StopKind::Shutdown)));
+    let yank_first = HistoryStep::Channel(ChannelCommand::OnRelease(1, ReleaseCommand::Yank));
+    check(&[MachineSpec::PLAIN], &[hold, PUBLISH_BAD, yank_first, join, SHORT_WAIT, YANK, LONG_WAIT, stop, UNDO_YANK]);
+}
+
+#[test]
+fn a_probation_that_a_yank_has_ended_is_no_failure() {
+    check(&[MachineSpec::PLAIN], &[PUBLISH, SHORT_WAIT, YANK, LONG_WAIT, UNDO_YANK]);
+}
