@@ -341,6 +341,7 @@ impl Runtime {
             Effect::Subscribe { product, channel } => self.follow(product, channel),
             Effect::Push(effect) => self.push_effect(effect).await,
             Effect::Progress { product, channel, progress } => self.sign_progress(product, channel, progress),
+            Effect::SignBrake(brake) => self.sign_brake(&brake),
             Effect::Resign => self.renew(),
             Effect::Grant { peer, grant } => self.grant(peer, &grant).await,
             Effect::RenewIdentity => self.renew_identity(),
@@ -425,7 +426,7 @@ impl Runtime {
 
     /// Passes the engine's current catalog to the HTTP server, if the catalog has changed.
     fn refresh_view(&mut self) {
-        let view = self.engine.catalog();
+        let view = self.engine.braked_catalog();
         let same = match (view, &self.served_catalog) {
             (Some(view), Some(shown)) => Arc::ptr_eq(view, shown),
             (None, None) => true,

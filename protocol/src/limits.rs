@@ -104,6 +104,9 @@ pub const MAX_REPORTED_PRODUCTS: usize = 64;
 /// messages.
 pub const MAX_REVOCATIONS: usize = 64;
 
+/// Maximum number of channels whose brake a node keeps. Bounds memory, and the messages to a new neighbour.
+pub const MAX_BRAKES: usize = 64;
+
 /// Maximum size, in bytes, of one proof of equivocation: two signed files that contradict each other.
 pub const MAX_EVIDENCE_BYTES: usize = 256 * 1024;
 

@@ -4,6 +4,7 @@
 //! [`Grant`] is no secret: it is of no use to another machine, because a connection proves the peer id of both ends.
 //! A ticket is a secret: it lets in whoever holds it.
 
+mod brake;
 mod door;
 mod revoked;
 mod signed;
@@ -14,6 +15,7 @@ use data_encoding::HEXLOWER;
 use ring::hmac;
 use serde::{Deserialize, Serialize};
 
+pub use self::brake::{BRAKE_TTL_S, ChannelBrake};
 pub use self::door::{Door, Member, PrivateKeys, Register};
 pub use self::revoked::{Closed, Revocation, Revoked, ShutOut};
 pub use self::signed::Signed;

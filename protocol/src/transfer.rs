@@ -177,6 +177,8 @@ pub enum ControlMessage {
     Grant(Signed),
     /// Signed [revocations](crate::members::Revocation), at most [`MAX_REVOCATIONS`](crate::limits::MAX_REVOCATIONS).
     Revoked(Vec<Signed>),
+    /// A signed [`ChannelBrake`](crate::members::ChannelBrake).
+    Brake(Signed),
     /// The key that decrypts an artifact from a web seed.
     ArtifactKey { artifact: Digest, key: ArtifactKey },
     /// Requests the sender's turn in a rolling update from a seed. Only a limited number of machines with a label

@@ -23,6 +23,7 @@ use self::network::duplicate_identity::DuplicateSeed;
 use self::pushes::PushState;
 use self::rollout::assigned::AssignmentState;
 use self::rollout::blockers::BlockerTracker;
+use self::rollout::brakes::BrakeTable;
 use self::rollout::fleet::FleetTracker;
 use self::rollout::node_status::StatusReporter;
 use self::rollout::progress::RolloutTracker;
@@ -174,6 +175,7 @@ pub struct Engine {
     devices: DeviceRegistry,
     status: StatusReporter,
     blockers: BlockerTracker,
+    brakes: BrakeTable,
     duplicate_seed: Option<DuplicateSeed>,
     turns: TurnState,
     web_seeds: WebSeedTable,
@@ -263,6 +265,7 @@ impl Engine {
             devices: DeviceRegistry::default(),
             status: StatusReporter::default(),
             blockers: BlockerTracker::default(),
+            brakes: BrakeTable::default(),
             duplicate_seed: None,
             turns: TurnState::default(),
             web_seeds: WebSeedTable::default(),
@@ -345,6 +348,7 @@ impl Engine {
             Input::PortForwarded(result) => self.peers.set_port_mapping(result, &mut self.effects),
             Input::Granted(signed) => self.granted(signed, now),
             Input::Revoked(entries) => self.on_revoked(None, entries, now),
+            Input::BrakeSigned(signed) => self.on_brake(None, &signed, now),
             Input::TurnSaved(number) => self.turn_saved(number, now),
             Input::Lease(status) => self.lease_changed(status, now),
             Input::Push(input) => self.push_input(input, now),

@@ -1,18 +1,18 @@
 //! Leader election, lease and fencing between seeds that share a bucket.
 //!
-//! The bucket holds one backup of the leader, and the backup is the lease: the seed that replaced it last is the leader.
-//! A conditional write lets a seed replace the backup only if no other seed has done so since. A signed metadata set
-//! counts once a backup contains it, and nobody sees it earlier. So two seeds never publish conflicting metadata,
-//! whatever their clocks and networks do.
+//! The bucket holds one backup of the leader, and the backup is the lease: the seed that replaced it last is the
+//! leader. A conditional write lets a seed replace the backup only if no other seed has done so since. A signed
+//! metadata set counts once a backup contains it, and nobody sees it earlier. So two seeds never publish conflicting
+//! metadata, whatever their clocks and networks do.
 //!
 //! ```text
 //! LeaderElection ── its claim is written ──▶ BucketLease ── another seed wrote ──▶ LeaderElection
 //! ```
 //!
-//! Somebody may delete the backup, or put an old one back. Each backup has a [`BackupPosition`], so a seed that has seen
-//! a newer one notices the **gap**, and writes its own state again. Unless it held the lease all the time, it cannot
-//! know what was signed meanwhile. Its backups are then **unconfirmed**: no seed signs on top of them until the machines
-//! or the operator have confirmed the metadata, as after a restore.
+//! Somebody may delete the backup, or put an old one back. Each backup has a [`BackupPosition`], so a seed that has
+//! seen a newer one notices the **gap**, and writes its own state again. Unless it held the lease all the time, it
+//! cannot know what was signed meanwhile. Its backups are then **unconfirmed**: no seed signs on top of them until the
+//! machines or the operator have confirmed the metadata, as after a restore.
 //!
 //! Both state machines take the time and the bucket's responses, and return the next request. A seed has at most one
 //! request open. The contents of backups and of metadata sets are opaque here.

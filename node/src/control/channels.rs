@@ -67,6 +67,7 @@ pub struct ChannelChangeView {
     #[serde(default)]
     pub needs_confirmation: bool,
     pub dry_run: bool,
-    /// The version of the metadata that announces the change. `None` for a dry run.
+    /// The version of the metadata that announces the change. `None` for a dry run, and for a pause or its end
+    /// that only a brake announces.
     pub timestamp_version: Option<u64>,
 }

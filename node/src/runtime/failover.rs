@@ -1,9 +1,9 @@
 //! Failover between seeds that share a bucket. The engine's [`failover`](crate::engine::failover) decides, and this
 //! module makes its requests.
 //!
-//! The bucket holds the repository, in the layout of a web seed, and an encrypted backup of the leader. A backup contains
-//! the metadata set that is about to be published. If the leader dies before publishing it, the next leader publishes
-//! the same bytes.
+//! The bucket holds the repository, in the layout of a web seed, and an encrypted backup of the leader. A backup
+//! contains the metadata set that is about to be published. If the leader dies before publishing it, the next leader
+//! publishes the same bytes.
 
 use std::fmt;
 use std::io;
@@ -280,8 +280,8 @@ impl LeaderLease {
         }
     }
 
-    /// Makes the requests of the lease, and reports its status to the engine, until the node has stopped or another seed
-    /// has taken over.
+    /// Makes the requests of the lease, and reports its status to the engine, until the node has stopped or another
+    /// seed has taken over.
     pub(super) async fn keep(self: Arc<Self>, event_loop: EventLoop) {
         let mut status = self.status.subscribe();
         status.mark_changed();
@@ -401,7 +401,8 @@ impl LeaderLease {
         }
     }
 
-    /// Keeps the archives and the repository in the bucket up to date, until the node stops or another seed has taken over.
+    /// Keeps the archives and the repository in the bucket up to date, until the node stops or another seed has taken
+    /// over.
     pub(super) async fn run(self: Arc<Self>, event_loop: EventLoop) {
         let work = async { tokio::join!(self.archive_loop(), self.sync_loop(), self.refill(&event_loop)) };
         tokio::select! {

@@ -36,6 +36,7 @@ fn control() -> impl Strategy<Value = ControlMessage> {
                 name: visitor.then(|| "seed-1".parse().expect("a name")),
             })
         ),
+        Just(ControlMessage::Brake("e30.AA".parse().expect("a signed text"))),
         Just(ControlMessage::Grant("e30.AA".parse().expect("a signed text"))),
         proptest::collection::vec(Just("e30.AA".parse().expect("a signed text")), 0..9)
             .prop_map(ControlMessage::Revoked),

@@ -99,8 +99,8 @@ impl<R: Clone> SeedGroup<R> {
         (0..self.seeds.len()).filter(|seed| self.seeds[*seed].status().is_some()).collect()
     }
 
-    /// Kills the leader, waits until a standby has taken over, and restarts the old leader as a standby. Returns the new
-    /// leader's data; `None` if no standby took over in time.
+    /// Kills the leader, waits until a standby has taken over, and restarts the old leader as a standby. Returns the
+    /// new leader's data; `None` if no standby took over in time.
     pub fn fail_over(&mut self) -> Option<&SeedData<R>> {
         let old = *self.leaders().first()?;
         self.seeds[old].crash();

@@ -160,7 +160,8 @@ impl VirtualNetwork {
         self.simulator.schedule(0, index, input);
     }
 
-    fn input(&mut self, index: usize, input: Input) {
+    /// Passes an input to a node, and applies its effects.
+    pub fn input(&mut self, index: usize, input: Input) {
         if self.nodes[index].is_off {
             return;
         }
@@ -215,6 +216,7 @@ impl VirtualNetwork {
                     self.nodes[index].events.push((at_ms, event));
                 }
                 Effect::Grant { peer, grant } => self.grant(index, &peer, &grant),
+                Effect::SignBrake(brake) => self.sign_brake(index, &brake),
                 Effect::Subscribe { product, channel } => self.subscribe(index, &product, channel),
                 Effect::Journal(line) => self.nodes[index].stored.journal(&line),
                 Effect::Hold(change) => self.nodes[index].stored.hold(&change),

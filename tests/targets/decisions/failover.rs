@@ -4,6 +4,7 @@ use updraft_engine::failover::MIN_TAKEOVER_TIMEOUT_MS as TIMEOUT_MS;
 use updraft_engine::io::LeaseStatus;
 use updraft_simulation::seed_group::{BucketLink, SeedData, SeedGroup, SeedOutput};
 
+mod brakes;
 mod model;
 mod restored;
 

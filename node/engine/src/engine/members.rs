@@ -98,6 +98,11 @@ impl Engine {
         }
     }
 
+    /// The keys that sign grants, revocations and brakes.
+    pub(super) fn members_keys(&self) -> &[PublicKey] {
+        &self.members.keys
+    }
+
     pub fn admits_guests(&self) -> bool {
         self.members.admits_guests
     }
@@ -162,6 +167,9 @@ impl Engine {
         (self.members.keys, self.members.admits_guests) = self.members_role();
         self.open_grant(now);
         self.take_entries(before.revoked);
+        for brake in before.brakes {
+            self.keep_brake(brake);
+        }
         self.await_lists(now);
         self.update_door(now);
         if self.config.is_seed {
@@ -190,6 +198,7 @@ impl Engine {
             self.open_grant(now);
             self.void_grants();
             self.check_entries_again(now);
+            self.verify_brakes_again();
         }
         self.tend_members(now);
     }
@@ -197,8 +206,9 @@ impl Engine {
     pub(super) fn keep_membership(&mut self) {
         let members = &self.members;
         let revoked = members.revoked.signed().cloned().collect();
+        let brakes = self.brakes.signed().cloned().collect();
         let membership =
-            MembershipRecord { grant: members.signed.clone(), revoked, used: BTreeMap::clone(&members.used) };
+            MembershipRecord { grant: members.signed.clone(), revoked, used: BTreeMap::clone(&members.used), brakes };
         self.push(StoreEffect::SaveMembership(membership));
     }
 

@@ -50,6 +50,9 @@ impl Engine {
                     Err(nothing_to_do(&product, version.as_ref(), "is not held"))
                 })?;
             }
+            OperatorCommand::BrakePause { product, channel, pause } => {
+                self.brake_pause(&(product, channel), pause, now)?;
+            }
             OperatorCommand::TrustClock => self.trust_clock(now)?,
             OperatorCommand::TrustMetadata => self.trust_metadata()?,
             OperatorCommand::Unban(peer) => self.unban(&peer)?,
@@ -95,7 +98,8 @@ impl Engine {
         mut action: impl FnMut(&mut Subscription, &PlanContext<'_>) -> Result<(), CommandRefusal>,
     ) -> Result<(), CommandRefusal> {
         let (mut found, mut is_accepted, mut refused, before) = (false, false, None, self.effects.len());
-        let context = self.config.plan_context(self.catalog.view().map(AsRef::as_ref), &self.windows, now);
+        let view = self.braked_catalog().cloned();
+        let context = self.config.plan_context(view.as_deref(), &self.windows, now);
         for subscription in self.subscriptions.iter_mut().filter(|one| one.spec.installs(product, channel)) {
             let result = action(subscription, &context);
             (found, is_accepted) = (true, is_accepted || result.is_ok());

@@ -56,7 +56,8 @@ impl Engine {
         for file in self.catalog.needed_files() {
             self.requests.add(file, None);
         }
-        let view = self.catalog.view().cloned();
+        self.apply_brakes(now);
+        let view = self.braked_catalog().cloned();
         if let Some(view) = &view {
             self.reconcile_assigned(view, now);
             self.subscribe_platforms(view, now);

@@ -2,6 +2,7 @@
 
 pub(super) mod assigned;
 pub(super) mod blockers;
+pub(super) mod brakes;
 pub(super) mod devices;
 pub(super) mod fleet;
 pub(super) mod node_status;

@@ -31,8 +31,8 @@ pub enum LeaseError {
 /// The next step of the leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LeaseStep<S> {
-    /// Write a backup of the current database and of `set`, if the bucket's backup still has the `ETag` `expected`. With
-    /// `None`, the bucket must have no backup.
+    /// Write a backup of the current database and of `set`, if the bucket's backup still has the `ETag` `expected`.
+    /// With `None`, the bucket must have no backup.
     Write {
         stamp: BackupStamp,
         set: S,

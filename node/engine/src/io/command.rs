@@ -8,6 +8,7 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::release::Release;
+use updraft_protocol::rollout::ChannelPause;
 
 use super::{InstalledRelease, PushedRole};
 
@@ -60,6 +61,12 @@ pub enum OperatorCommand {
     Unhold {
         product: Product,
         version: Option<Version>,
+    },
+    /// Pause a channel by a brake, which needs no bucket. `None` lifts that pause.
+    BrakePause {
+        product: Product,
+        channel: Channel,
+        pause: Option<ChannelPause>,
     },
     /// Trust this machine's clock, although it is behind the signing time of verified metadata.
     TrustClock,

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::Manifest;
-use updraft_protocol::members::{Grant, Signed};
+use updraft_protocol::members::{ChannelBrake, Grant, Signed};
 use updraft_protocol::meta::MetaFile;
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::peer::PeerId;
@@ -68,6 +68,8 @@ pub enum Effect {
     Push(PushEffect),
     /// Sign the progress of a channel's rollouts. Only on a seed.
     Progress { product: Product, channel: Channel, progress: Box<RolloutProgress> },
+    /// Sign a brake with a key of the role `members`. Only on a seed.
+    SignBrake(Box<ChannelBrake>),
     /// Sign the head again before it gets stale. Only on a seed.
     Resign,
     /// Sign a grant and send it to the machine `peer`. A grant for this seed itself comes back as
@@ -169,6 +171,9 @@ pub struct MembershipRecord {
     pub revoked: Vec<Signed>,
     /// On a seed: the ids of the used single-use tickets, each with the machine that used it.
     pub used: BTreeMap<u64, PeerId>,
+    /// The newest signed brake of each channel that has one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub brakes: Vec<Signed>,
 }
 
 impl From<StoreEffect> for Effect {

@@ -174,6 +174,8 @@ pub enum Input {
     /// An operator has revoked machines or tickets on this node. Holds the newly signed
     /// [entries](updraft_protocol::members::Revocation).
     Revoked(Vec<Signed>),
+    /// The response to [`super::Effect::SignBrake`].
+    BrakeSigned(Signed),
     /// The `StoreEffect::SaveTurn` with this sequence number has reached the disk.
     TurnSaved(u64),
     /// The state of this seed's lease has changed.

@@ -16,8 +16,8 @@ use updraft_protocol::peer::PeerId;
 /// Number of peers that must respond before a starting seed stops waiting for newer metadata. Heads reach all peers, so
 /// this many peers are not all behind.
 const QUORUM: usize = 8;
-/// Maximum number of machines that a restored seed waits for. Half of a huge fleet would need hours to connect. Heads are
-/// gossiped, so a single machine among these that has met the rest of the fleet brings the newest one.
+/// Maximum number of machines that a restored seed waits for. Half of a huge fleet would need hours to connect. Heads
+/// are gossiped, so a single machine among these that has met the rest of the fleet brings the newest one.
 const MAX_WITNESSES: usize = 1_024;
 
 /// The state of a seed's check for newer metadata among its peers, which must end before the seed signs.
@@ -90,8 +90,8 @@ impl StartupSync {
         Self::Waiting(SyncWait::new(known, own, wait_ms, now_ms, false))
     }
 
-    /// Marks the data directory as a restored copy. The seed then waits for most of `machines`. Without any, it waits for
-    /// some peer, whether or not it knew that peer before.
+    /// Marks the data directory as a restored copy. The seed then waits for most of `machines`. Without any, it waits
+    /// for some peer, whether or not it knew that peer before.
     pub(crate) fn mark_restored(&mut self, machines: BTreeSet<PeerId>, own: HeadVersions, wait_ms: u64, now_ms: u64) {
         let known =
             if let Self::Waiting(waiting) = self { std::mem::take(&mut waiting.known) } else { BTreeSet::new() };

@@ -2,6 +2,7 @@
 
 use core::net::IpAddr;
 
+use updraft_protocol::limits::MAX_BRAKES;
 use updraft_protocol::members::Member;
 use updraft_protocol::transfer::Hello;
 
@@ -22,6 +23,9 @@ const RECORD_RATE: TokenRate = TokenRate { per_second: 16, burst: 256 };
 /// is dropped if it cannot be verified yet and the buffer for such revocations is full. The burst is the most that an
 /// honest peer sends at once.
 const REVOCATION_RATE: TokenRate = TokenRate { per_second: 16, burst: 1_024 };
+
+/// Rate at which one neighbour's brakes are verified. The burst covers all that a new neighbour sends, twice.
+const BRAKE_RATE: TokenRate = TokenRate { per_second: 8, burst: 2 * MAX_BRAKES as u64 };
 
 /// Shortest interval between two requests for a root to a peer that claims to have it.
 pub(super) const ROOT_RETRY_MS: u64 = 10_000;
@@ -56,6 +60,8 @@ pub struct PeerSession {
     root_request: Option<(u64, u64)>,
     /// Rate limit for verifying the peer's heads.
     pub(crate) head_limit: TokenBucket,
+    /// Rate limit for verifying the peer's brakes.
+    pub(crate) brake_limit: TokenBucket,
     /// Rate limit for the peer's metadata requests.
     pub(crate) request_limit: TokenBucket,
     /// Rate limit for the records that this peer sends in peer exchange.
@@ -82,6 +88,7 @@ impl PeerSession {
             is_advertised: false,
             saved_addresses: Vec::new(),
             root_request: None,
+            brake_limit: TokenBucket::full(BRAKE_RATE, now_ms),
             head_limit: TokenBucket::full(HEAD_RATE, now_ms),
             request_limit: TokenBucket::full(REQUEST_RATE, now_ms),
             record_limit: TokenBucket::full(RECORD_RATE, now_ms),

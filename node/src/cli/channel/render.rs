@@ -15,6 +15,7 @@ pub(super) fn render_change(view: &ChannelChangeView, painter: Painter) -> Strin
     let name = format!("{}:{}", view.channel.product, view.channel.channel);
     let (title, end) = match view.timestamp_version {
         Some(version) => (name, format!("done; peers are notified (metadata version {version})\n")),
+        None if !view.dry_run => (name, "done; peers are notified\n".to_owned()),
         None => (format!("{name} would change"), "nothing was signed\n".to_owned()),
     };
     format!("{}\n{}{end}", painter.paint(Style::Bold, &title), change_lines(view))

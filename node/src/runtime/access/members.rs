@@ -2,7 +2,7 @@
 
 use updraft_protocol::digest::Digest;
 use updraft_protocol::key::SigningKey;
-use updraft_protocol::members::{Grant, Holder, Pass, Revocation, ShutOut, Signed, Standing, Terms};
+use updraft_protocol::members::{ChannelBrake, Grant, Holder, Pass, Revocation, ShutOut, Signed, Standing, Terms};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::transfer::ControlMessage;
@@ -50,7 +50,7 @@ pub(crate) fn admit_guests(
 
 impl Runtime {
     /// The key that signs here.
-    fn members_key(&self) -> Result<SigningKey, ErrorBody> {
+    pub(in crate::runtime) fn members_key(&self) -> Result<SigningKey, ErrorBody> {
         let view = self.engine.catalog().ok_or_else(unverified)?;
         let found = self.storage.members_keys.signing_keys(&view.trusted.members_keys()).map_err(failure)?;
         Ok(found.into_iter().next().expect("there is one, or an error"))
@@ -108,6 +108,15 @@ impl Runtime {
         let entries = entries.filter(|entry| entry.shut_out != ShutOut::Machine(self.peer_id.clone()));
         let again: Vec<Signed> = entries.map(|entry| entry.sign(repository, &key)).collect();
         self.backlog.push_back(Input::Revoked(again));
+    }
+
+    /// Signs a brake, and hands it to the engine.
+    pub(crate) fn sign_brake(&mut self, brake: &ChannelBrake) {
+        let too_long = || failure("its reasons are too long");
+        match self.members_key().and_then(|key| brake.sign(&self.storage.repository, &key).ok_or_else(too_long)) {
+            Ok(signed) => self.backlog.push_back(Input::BrakeSigned(signed)),
+            Err(body) => tracing::warn!(product = %brake.product, "no brake could be signed: {}", body.message),
+        }
     }
 
     /// Signs that a machine belongs to the repository. If that is not possible, `status` says why, too.

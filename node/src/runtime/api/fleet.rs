@@ -69,7 +69,7 @@ impl Runtime {
         let none = BTreeMap::new();
         let fleet = FleetSnapshot {
             known: if own.is_empty() { self.engine.fleet() } else { &own },
-            channels: self.engine.catalog().map_or(&none, |view| &view.channels),
+            channels: self.engine.braked_catalog().map_or(&none, |view| &view.channels),
             contact: &|peer, node| self.engine.presence(peer, node, now.wall),
             now: now.wall,
         };

@@ -232,7 +232,7 @@ impl Runtime {
         metrics.gauges("fleet_nodes", "Machines by version and state", here);
         let gone = fleet.states.get(&MachineState::Gone).copied().unwrap_or(0);
         metrics.gauge("fleet_gone", "Machines that do not connect any more", gone);
-        let Some(view) = self.engine.catalog() else { return };
+        let Some(view) = self.engine.braked_catalog() else { return };
         let channel = |((product, channel), policy): (&(Product, Channel), &Arc<ChannelPolicy>)| {
             (vec![("product", product.to_string()), ("channel", channel.to_string())], u64::from(is_stopped(policy)))
         };

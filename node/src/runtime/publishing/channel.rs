@@ -1,20 +1,23 @@
 //! The policies of channels: shown at every node, changed at a seed.
 
+use std::time::Duration;
+
 use semver::Version;
+use tokio::time::timeout;
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::rollout::ChannelPolicy;
 use updraft_protocol::rollout::legacy::ReleasePointer;
 use updraft_protocol::time::UtcTime;
 
 use super::signing::SignedChange;
-use crate::common::tasks::blocking;
+use crate::common::tasks::{blocking, spawn};
 use crate::config::NodeRole;
 use crate::control::channels::{ChannelChangeView, ChannelRequest, ChannelRow, ChannelsView};
 use crate::control::messages::{ApiResponse, ErrorBody};
 use crate::control::views::Schema;
 use crate::engine::fleet::rollout_summary::RolloutSummary;
 use crate::engine::fleet::tally::InstallTally;
-use crate::engine::io::{EventKind, NodeEvent};
+use crate::engine::io::{EventKind, LeaseStatus, NodeEvent, OperatorCommand};
 use crate::engine::metadata::catalog::CatalogView;
 use crate::engine::publish::policy::{self, Change, Changed};
 use crate::publisher;
@@ -22,6 +25,9 @@ use crate::publisher::keys::KeyStore;
 use crate::runtime::Runtime;
 use crate::runtime::api::calls::{CallHandler, CallResult, failure, refusal_error, unverified};
 use crate::runtime::startup::open::wall_clock;
+
+/// Time for which `channel pause` waits for the signed pause, while the brake is in effect already.
+const PAUSE_SIGNING_TIMEOUT: Duration = Duration::from_secs(3);
 
 fn row(
     (product, channel): (&Product, &Channel),
@@ -130,6 +136,8 @@ impl CallHandler {
                 plan(&request, &view, &keys, wall_clock()).map(|changed| changed_view(&request, changed, &view, None))
             });
             planning.await?
+        } else if let Some(changed) = self.change_brake(&request).await? {
+            changed
         } else {
             self.event_loop.sign(Some(&self.reply), move |view, keys, now| sign(&request, view, keys, now)).await?
         };
@@ -137,14 +145,79 @@ impl CallHandler {
         changed.warnings.extend(warnings);
         Ok(ApiResponse::ChannelChange(Box::new(changed)))
     }
+
+    /// Pauses or resumes by a brake, so that neither waits for a bucket. Returns `None` if the request must be signed
+    /// like any other.
+    async fn change_brake(&self, request: &ChannelRequest) -> Result<Option<ChannelChangeView>, ErrorBody> {
+        let (is_pause, request) = (matches!(request.change, Change::Pause { .. }), request.clone());
+        let copy = request.clone();
+        let braking = self.event_loop.run(move |runtime| Box::pin(runtime.change_brake(copy)));
+        let Some(mut braked) = braking.await?? else { return Ok(None) };
+        if !is_pause {
+            if self.event_loop.signing.try_lock().is_err() {
+                let warning =
+                    "a signature waits for the bucket; if that is the pause, resume again when the bucket is back";
+                braked.warnings.push(warning.to_owned());
+            }
+            return Ok(Some(braked));
+        }
+        if self.event_loop.lease.as_ref().is_some_and(|lease| lease.status() == LeaseStatus::Held) {
+            // A task of its own, because a signature that the bucket may have must not be abandoned.
+            let event_loop = self.event_loop.clone();
+            let signing =
+                spawn(
+                    async move { event_loop.sign(None, move |view, keys, now| sign(&request, view, keys, now)).await },
+                );
+            if let Ok(Ok(Ok(signed))) = timeout(PAUSE_SIGNING_TIMEOUT, signing).await {
+                return Ok(Some(signed));
+            }
+        }
+        braked.warnings.push("the pause is not signed yet; the seed does that when it can write to its bucket. Until then, machines with Updraft 0.1.0 and those that read only a web seed go on".to_owned());
+        Ok(Some(braked))
+    }
 }
 
 impl Runtime {
+    /// Applies a request to the brake of its channel. Returns the effect, or `None` if the brake is not enough.
+    async fn change_brake(&mut self, request: ChannelRequest) -> Result<Option<ChannelChangeView>, ErrorBody> {
+        let (followed, view) = ((request.product.clone(), request.channel.clone()), self.own_catalog()?.clone());
+        let Some(signed) = view.channels.get(&followed).filter(|_| self.is_online) else { return Ok(None) };
+        let brake = self.engine.brake(&followed);
+        let changed = match &request.change {
+            _ if signed.pause.is_some() => return Ok(None),
+            Change::Pause { .. } if self.event_loop.lease.is_some() && self.members_key().is_ok() => {
+                let changed = policy::apply(&view, &followed.0, &followed.1, &request.change, wall_clock());
+                changed.map_err(|cause| refusal_error(&cause))?
+            }
+            Change::Resume { version: None } if brake.is_some_and(|brake| brake.pause.is_some()) => {
+                let (policy, changes) = (ChannelPolicy::clone(signed), vec!["resumed".to_owned()]);
+                Changed { policy, floor: None, changes, warnings: Vec::new(), needs_confirmation: false }
+            }
+            Change::Resume { version }
+                if brake
+                    .is_some_and(|brake| version.as_ref().is_none_or(|version| brake.halted.contains_key(version))) =>
+            {
+                let body = failure("the halt is not signed yet, and only a signature can forgive its failures");
+                return Err(body.with_hint("run the same command again when the seed reaches its bucket"));
+            }
+            _ => return Ok(None),
+        };
+        let ((product, channel), pause) = (followed, changed.policy.pause.clone());
+        self.handle_command(OperatorCommand::BrakePause { product, channel, pause }).await?;
+        if self.event_loop.lease.as_ref().is_some_and(|lease| lease.status() != LeaseStatus::Held) {
+            let text =
+                format!("{}:{}: {}, without the bucket", request.product, request.channel, changed.changes.join("; "));
+            let (kind, product) = (EventKind::ChannelChanged, Some(request.product.clone()));
+            self.emit(NodeEvent { kind, product, version: None, peer: None, text }).await;
+        }
+        Ok(Some(ChannelChangeView { dry_run: false, ..changed_view(&request, changed, &view, None) }))
+    }
+
     /// Lists the channels, filtered by `product` and `channel` where given.
     pub(crate) fn channels(&mut self, product: Option<&Product>, channel: Option<&Channel>) -> CallResult {
         let now = self.now();
         self.engine.count_machines(now);
-        let view = self.engine.catalog().ok_or_else(unverified)?;
+        let view = self.engine.braked_catalog().ok_or_else(unverified)?;
         let is_wanted = |(of, name): &(Product, Channel)| {
             product.is_none_or(|product| of == product) && channel.is_none_or(|channel| name == channel)
         };

@@ -44,7 +44,7 @@ impl Runtime {
 
     /// A warning for each channel that is paused, or whose newest offer is halted.
     pub(crate) fn pause_warnings(&self) -> Vec<String> {
-        let channels = self.engine.catalog().into_iter().flat_map(|view| &view.channels);
+        let channels = self.engine.braked_catalog().into_iter().flat_map(|view| &view.channels);
         let warnings = channels.filter_map(|((product, channel), policy)| {
             let name = format!("{product}:{channel}");
             let Some(pause) = &policy.pause else {
@@ -72,7 +72,7 @@ pub(crate) fn is_stopped(policy: &ChannelPolicy) -> bool {
 
 /// The channels that are paused, or whose newest offer is halted.
 pub(crate) fn paused(engine: &Engine) -> Vec<PausedRow> {
-    let channels = engine.catalog().into_iter().flat_map(|view| &view.channels);
+    let channels = engine.braked_catalog().into_iter().flat_map(|view| &view.channels);
     let row = |((product, channel), policy): (&(Product, Channel), &ChannelPolicy)| PausedRow {
         product: product.clone(),
         channel: channel.clone(),

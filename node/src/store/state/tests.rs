@@ -111,9 +111,10 @@ fn the_membership_is_kept_as_it_was_given_last() {
     assert_eq!(database.membership().expect("read"), MembershipRecord::default());
     let signed = || "e30.AA".parse().expect("a signed text");
     let used = [(u64::MAX, PeerId::from_bytes(&[1; 8]).expect("a valid length"))].into();
-    for membership in
-        [MembershipRecord { grant: Some(signed()), revoked: vec![signed()], used }, MembershipRecord::default()]
-    {
+    for membership in [
+        MembershipRecord { grant: Some(signed()), revoked: vec![signed()], used, brakes: Vec::new() },
+        MembershipRecord::default(),
+    ] {
         database.put_membership(&membership).expect("put");
         assert_eq!(database.membership().expect("read"), membership);
     }

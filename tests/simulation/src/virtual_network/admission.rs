@@ -2,7 +2,7 @@
 
 use updraft_engine::io::{DiscoverySource, Input, SwarmInput};
 use updraft_protocol::key::{PublicKey, SigningKey};
-use updraft_protocol::members::{Door, Grant, Holder, Member, Refusal};
+use updraft_protocol::members::{ChannelBrake, Door, Grant, Holder, Member, Refusal};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::ControlMessage;
 use updraft_protocol::tuf::RoleName;
@@ -76,5 +76,10 @@ impl VirtualNetwork {
         } else if let Some(other) = self.session(index, peer) {
             self.simulator.send(index, other, ControlMessage::Grant(signed));
         }
+    }
+
+    pub(super) fn sign_brake(&mut self, index: usize, brake: &ChannelBrake) {
+        let signed = brake.sign(&self.nodes[index].start.config.repository, &self.keys.key(&RoleName::members()));
+        self.soon(index, Input::BrakeSigned(signed.expect("the reasons are short")));
     }
 }

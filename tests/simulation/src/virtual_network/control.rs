@@ -107,6 +107,12 @@ impl VirtualNetwork {
         )
     }
 
+    /// Adds the seed, which has a bucket. [`Input::Lease`] tells it of an outage.
+    pub fn add_seed_with_bucket(&mut self, repository: &TestRepository) {
+        let kept = StoredState { disk: repository.disk(), ..StoredState::default() };
+        self.add_node_as(repository, kept, false, |config| (config.ticket, config.has_bucket) = (None, true));
+    }
+
     pub(super) fn add_node(
         &mut self,
         repository: &TestRepository,

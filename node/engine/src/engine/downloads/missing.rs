@@ -1,7 +1,7 @@
 //! Listed releases whose files a seed lacks, as after a restore. The seed fetches them while its peers still have them.
 //!
-//! Peers do not say which releases they hold, so the seed requests the manifests. Nobody may have the older releases any
-//! more. So the seed searches for a few at a time, and rarely once its searches have found nothing for a while.
+//! Peers do not say which releases they hold, so the seed requests the manifests. Nobody may have the older releases
+//! any more. So the seed searches for a few at a time, and rarely once its searches have found nothing for a while.
 
 use std::sync::Arc;
 

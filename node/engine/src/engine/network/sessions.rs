@@ -194,6 +194,7 @@ impl Engine {
         }
         self.on_head(peer, head, sha256, now);
         self.gossip_evidence(Some(peer));
+        self.send_brakes(peer);
         if let Some(grant) = self.peers.member(peer).and_then(|member| member.grant.as_ref()) {
             self.fetch.set_products(peer, &grant.terms.products);
         }
@@ -233,6 +234,7 @@ impl Engine {
                 }
                 self.peers.dial_due(now.mono_ms, &mut self.effects);
             }
+            ControlMessage::Brake(signed) => self.on_brake(Some(peer), &signed, now),
             ControlMessage::Revoked(entries) => self.on_revoked(Some(peer), entries, now),
             message @ (ControlMessage::AskTurn { .. } | ControlMessage::Turn { .. }) => {
                 self.on_turn(peer, message, now);

@@ -86,15 +86,21 @@ impl Engine {
         let channels: Vec<ChannelKey> =
             self.fleet_counters().channels.keys().map(|key| ChannelKey::clone(key)).collect();
         self.check_stalls(&channels, now);
-        if self.signing(now) != SigningReadiness::Ready {
-            return;
-        }
+        let may_sign = self.signing(now) == SigningReadiness::Ready;
         for followed in channels {
+            let progress = self.rollout_progress(&followed, now);
+            // A signature may wait for the bucket, even if the last request to it succeeded.
+            self.update_brake(&followed, progress.as_ref().filter(|_| self.config.has_bucket), now);
+            if !may_sign {
+                continue;
+            }
             let before = self.rollouts.requested.remove(&followed);
-            let Some(progress) = self.rollout_progress(&followed, now) else { continue };
-            // A new halt does not wait for the backoff of something else.
+            let Some(progress) = self.brake_progress(&followed).or(progress) else { continue };
+            // A new halt or pause does not wait for the backoff of something else.
             let is_repeated = |before: &RequestedProgress| {
-                before.progress.basis == progress.basis && before.progress.halted().eq(progress.halted())
+                before.progress.basis == progress.basis
+                    && before.progress.next.pause == progress.next.pause
+                    && before.progress.halted().eq(progress.halted())
             };
             let backoff_ms = match before.filter(is_repeated) {
                 Some(before) if now.mono_ms < before.retry_at_ms => {

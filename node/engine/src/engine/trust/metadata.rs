@@ -175,6 +175,7 @@ impl Engine {
         self.gossip_head(peer);
         self.find_products();
         self.follow_members_role(now);
+        self.lift_signed_brakes(now);
         self.reconcile(now);
     }
 

@@ -118,7 +118,8 @@ impl Engine {
     }
 
     /// Marks the data directory of this seed as a restored copy. The seed does not know what was signed after the copy
-    /// was made, so it signs nothing until most of its machines have responded or the operator confirms that the metadata is current.
+    /// was made, so it signs nothing until most of its machines have responded or the operator confirms that the
+    /// metadata is current.
     pub(crate) fn mark_restored(&mut self, now: Now) {
         let own = self.versions();
         self.distrust_revoked();
