@@ -89,3 +89,30 @@ fn a_leader_yields_to_a_successor_that_writes_no_positions() {
     group.run_for(2 * TIMEOUT_MS);
     assert_eq!(group.seeds[0].status(), Some(LeaseStatus::Held));
 }
+
+#[test]
+fn a_leader_that_wakes_up_to_a_deleted_backup_does_not_sign() {
+    let mut group = group(2);
+    group.suspend(0, 3 * TIMEOUT_MS, true);
+    group.run_for(2 * TIMEOUT_MS);
+    assert!(group.sign(1));
+    group.run_for(1_000);
+    group.seeds[1].crash();
+    group.bucket.backup = None;
+    group.run_for(TIMEOUT_MS);
+    assert!(group.sign(0));
+    group.run_for(TIMEOUT_MS);
+    assert_eq!(group.outputs, [(1, SeedOutput::Announced(vec![1, 2]))]);
+}
+
+#[test]
+fn a_refusal_does_not_fail_a_commit_that_the_bucket_may_have() {
+    let mut group = group(1);
+    group.run_for(1_000);
+    assert!(group.sign(0));
+    for link in [BucketLink::LosesResponses { delay_ms: 1 }, BucketLink::Refusing, UP] {
+        group.seeds[0].link = link;
+        group.run_for(TIMEOUT_MS / 2);
+    }
+    assert_eq!(group.outputs, [(0, SeedOutput::Announced(vec![1, 2]))]);
+}
