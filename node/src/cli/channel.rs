@@ -324,7 +324,7 @@ fn show(target: Option<ChannelSpec>, global: &GlobalArgs, output: &mut Output) -
     let mut view: ChannelsView = api::call_or_start(&global.data_dir()?, request, Vec::new(), output)?.view;
     // After an update of the package, the running node may still be 0.1.0.
     for row in view.channels.iter_mut().filter(|row| row.progress.is_none()) {
-        if row.pointer.clone().replace_offers(&mut row.policy).is_ok() {
+        if row.pointer.clone().apply_to(&mut row.policy).is_ok() {
             row.progress = Some(RolloutSummary::new(&row.policy, None, false, wall_clock()));
         }
     }

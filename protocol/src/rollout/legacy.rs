@@ -208,7 +208,11 @@ impl ReleasePointer {
     }
 
     /// Applies to `policy` what a seed with 0.1.0 has written.
-    fn apply_to(self, policy: &mut ChannelPolicy) -> Result<(), PolicyError> {
+    ///
+    /// # Errors
+    ///
+    /// If the stages of the rollout are not valid.
+    pub fn apply_to(self, policy: &mut ChannelPolicy) -> Result<(), PolicyError> {
         let before = Self::for_nodes(policy);
         let since = self.since.unwrap_or(EPOCH);
         // A pause without a time did not stop the clock.
