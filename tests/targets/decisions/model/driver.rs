@@ -9,7 +9,7 @@ use semver::Version;
 use updraft_engine::fleet::machine_status::{MachineState, machine_status};
 use updraft_engine::io::NodeRecord;
 use updraft_protocol::names::{Channel, Platform, Product};
-use updraft_protocol::rollout::{ChannelPolicy, Offer};
+use updraft_protocol::rollout::{ChannelPolicy, Offer, PastOffer};
 use updraft_simulation::product;
 use updraft_simulation::repository::TestRepository;
 use updraft_simulation::virtual_network::{InstallBackup, Observation, ObservedEvent, VirtualNetwork};
@@ -18,7 +18,7 @@ use super::history::{
     FleetHistory, HistoryStep, MAX_MACHINES, MINUTE_MS, MachineId, MachinePlatform, MachineSet, MachineSpec,
     ReleaseNumber, ReleaseSpec,
 };
-use super::reference::{CONNECT_DEADLINE_MS, ReferenceModel, SignedChannel, SignedOffer};
+use super::reference::{CONNECT_DEADLINE_MS, ReferenceModel, SignedChannel, SignedFate, SignedOffer};
 use super::transcript::{RunTranscript, TranscriptEntry};
 use super::violation::RuleViolation;
 
@@ -61,9 +61,15 @@ fn signed_channel(policy: &ChannelPolicy) -> SignedChannel {
         has_passed: offer.passed_at.is_some(),
         is_halted: offer.halt_reason.is_some(),
     };
+    let signed_fate = |fate| match fate {
+        PastOffer::Good => SignedFate::Good,
+        PastOffer::Halted => SignedFate::Halted,
+        PastOffer::Unproven => SignedFate::OpenToAll,
+        PastOffer::Incomplete => SignedFate::Incomplete,
+    };
     SignedChannel {
         offers: policy.offers.iter().map(|offer| (release_of(&offer.version), signed_offer(offer))).collect(),
-        past_halts: policy.past.keys().filter(|version| policy.is_halted(version)).map(release_of).collect(),
+        past: policy.past.iter().map(|(version, fate)| (release_of(version), signed_fate(*fate))).collect(),
         yanked: policy.yanked.iter().map(release_of).collect(),
         recalled: policy.recalled.iter().map(release_of).collect(),
         is_paused: policy.pause.is_some(),

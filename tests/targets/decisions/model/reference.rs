@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use self::channel::ChannelState;
 use self::machine::MachineModel;
-pub(super) use self::progress::{SignedChannel, SignedOffer};
+pub(super) use self::progress::{SignedChannel, SignedFate, SignedOffer};
 use self::release::ReleaseModel;
 use super::history::{HOUR_MS, MINUTE_MS, MachineId, ReleaseHealth, ReleaseNumber};
 use super::violation::RuleViolation;

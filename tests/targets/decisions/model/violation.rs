@@ -44,6 +44,8 @@ pub(super) enum RuleViolation {
     // Checked whenever the seed or a machine has had time to act.
     /// The seed does not halt a release although enough of the machines that it reached have failed.
     MissedHalt { release: ReleaseNumber },
+    /// A release that is not proven counts as good although its failure rate is at the limit.
+    FailingButGood { release: ReleaseNumber },
     /// A stage does not pass although it has succeeded, or the next does not open although it has soaked.
     StalledStage { release: ReleaseNumber },
     /// A first stage without a connected machine is not widened.

@@ -119,9 +119,10 @@ impl ChannelState {
         self.listed().find(|release| !self.yanked.contains(release))
     }
 
-    /// Whether the last change of the list was a rollback, whose recall stands.
+    /// Whether the last change of the list was a rollback, whose recall stands and whose target is active.
     pub(super) fn is_rolled_back(&self) -> bool {
-        self.rollback_target.is_some() && self.recalled.last() > self.rollback_target.as_ref()
+        self.rollback_target.is_some_and(|target| self.is_active(target))
+            && self.recalled.last() > self.rollback_target.as_ref()
     }
 
     /// The clock of the stages, which stands still in a pause.

@@ -35,14 +35,35 @@ impl ChannelOffer {
         let Self { stage, first_percent, is_halted, .. } = *self;
         SignedOffer { stage, first_percent, has_passed: self.pass.is_some(), is_halted }
     }
+
+    /// The offer after the step that a fate implies. An offer may take a step and leave the list in one signature.
+    fn with_fate(&self, fate: SignedFate) -> SignedOffer {
+        let signed = self.as_signed();
+        match fate {
+            SignedFate::Halted => SignedOffer { is_halted: true, ..signed },
+            SignedFate::Good if self.is_last_stage() => SignedOffer { has_passed: true, ..signed },
+            SignedFate::OpenToAll if self.is_last_stage() || !self.is_open_to_all() => {
+                SignedOffer { stage: self.plan.last_stage(), has_passed: false, ..signed }
+            }
+            _ => signed,
+        }
+    }
+}
+
+/// The state in which an offer has left the list.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::model) enum SignedFate {
+    Good,
+    Halted,
+    OpenToAll,
+    Incomplete,
 }
 
 /// The channel as the seed has signed it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(in crate::model) struct SignedChannel {
     pub(in crate::model) offers: BTreeMap<ReleaseNumber, SignedOffer>,
-    /// The halted releases that have left the list.
-    pub(in crate::model) past_halts: BTreeSet<ReleaseNumber>,
+    pub(in crate::model) past: BTreeMap<ReleaseNumber, SignedFate>,
     pub(in crate::model) yanked: BTreeSet<ReleaseNumber>,
     pub(in crate::model) recalled: BTreeSet<ReleaseNumber>,
     pub(in crate::model) is_paused: bool,
@@ -124,7 +145,8 @@ impl OfferBounds {
                 || count(build, |share| self.may_be_member(share)) == 0
         };
         let successes = count(&self.shares, |share| self.counted(share) == Some(true));
-        self.builds().all(is_proved) && (successes > 0 || !self.needs_success())
+        let may_be_bad = self.offer.is_last_stage() && self.may_be_failing();
+        self.builds().all(is_proved) && (successes > 0 || !self.needs_success()) && !may_be_bad
     }
 
     /// Whether the failure rate of a build is certainly at the limit. `needed` gives the number of results that this
@@ -200,7 +222,9 @@ impl ReferenceModel {
             host.holds.everything && is_connected && self.has_elapsed(self.channel_changed_ms, TIMER_DEADLINE_MS);
         let is_excused = self.has_elapsed(host.last_reachable_ms, GONE_AFTER_MS + HOUR_MS)
             || (host.is_settled && !has_begun && (is_held || (is_ahead && !may_go_back)));
+        // The first release waits for no machine that has joined after it.
         let is_expected = host.is_settled
+            && release.number.0 > 0
             && !self.has_elapsed(host.last_connected_ms, GONE_AFTER_MS - HOUR_MS)
             && !(is_ahead || host.holds.everything || !host.holds.releases.is_empty());
         Some(ShareBounds {
@@ -239,10 +263,8 @@ impl ReferenceModel {
         }
         let dropped: Vec<ReleaseNumber> =
             self.channel.listed().filter(|release| !signed.offers.contains_key(release)).collect();
-        // An offer may halt and leave the list in one signature.
-        for release in dropped.iter().filter(|release| signed.past_halts.contains(release)) {
-            let halted = SignedOffer { is_halted: true, ..self.channel.offers[release].as_signed() };
-            let violation = self.take_step(*release, halted);
+        for (release, fate) in signed.past.iter().filter(|(release, _)| dropped.contains(release)) {
+            let violation = self.take_step(*release, self.channel.offers[release].with_fate(*fate));
             self.report(violation);
         }
         let needed = dropped.iter().find(|release| !self.may_drop(**release));
@@ -285,6 +307,9 @@ impl ReferenceModel {
         } else if signed.has_passed && offer.pass.is_none() {
             offer.pass = Some(channel.pass_at(now_ms));
             (!bounds.may_pass()).then_some(RuleViolation::UnearnedStage { release })
+        } else if !signed.has_passed && offer.has_worked() {
+            offer.pass = None;
+            wrong.clone().filter(|_| !bounds.may_be_failing() || bounds.must_be_proven(now_ms))
         } else {
             None
         };
@@ -324,8 +349,8 @@ impl ReferenceModel {
             return None;
         }
         let is_quiet = self.has_elapsed(self.channel_changed_ms, TIMER_DEADLINE_MS);
-        let active = channel.listed().filter(|release| channel.is_active(*release));
-        active.enumerate().find_map(|(age, release)| {
+        let mut active = channel.listed().filter(|release| channel.is_active(*release));
+        active.find_map(|release| {
             let bounds = self.offer_bounds(release);
             let offer = bounds.offer;
             let due_ms =
@@ -335,10 +360,13 @@ impl ReferenceModel {
             let must_open = is_overdue && channel.pause.is_none() && !bounds.may_be_failing();
             if bounds.must_be_failing(|reached| reached.min(HALT_MIN_RESULTS)) && !bounds.may_be_proven(self.now_ms) {
                 Some(RuleViolation::MissedHalt { release })
+            } else if offer.has_worked() && bounds.must_be_failing(|_| 1) && !bounds.may_be_proven(self.now_ms) {
+                Some(RuleViolation::FailingButGood { release })
             } else if is_quiet && (must_open || (offer.pass.is_none() && bounds.must_pass())) {
                 Some(RuleViolation::StalledStage { release })
             } else {
-                (is_quiet && age == 0 && bounds.must_widen()).then_some(RuleViolation::MissingCanary { release })
+                (is_quiet && release == channel.newest() && bounds.must_widen())
+                    .then_some(RuleViolation::MissingCanary { release })
             }
         })
     }
