@@ -109,7 +109,8 @@ fn node(number: u32, now: UtcTime) -> (PeerId, NodeRecord) {
         version: version(if is_current { NEW } else { tried }),
         artifact: Digest::ZERO,
         outcome,
-        at: now.plus_seconds(-installed_s),
+        // A failure from before the offer would not count.
+        at: if outcome == InstallOutcome::Failed { now } else { now.plus_seconds(-installed_s) },
         text: text.to_owned(),
     };
     let runs = Some(version(if is_current { NEW } else { OLD }));

@@ -38,7 +38,7 @@ pub(crate) struct DashboardArgs {
 /// A kind of change that the dashboard may be allowed to make.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum DashboardAction {
-    /// Pause and resume rollouts, and roll back to the last known good release
+    /// Pause, resume and advance rollouts, and roll back to the last known good release
     Rollout,
 }
 

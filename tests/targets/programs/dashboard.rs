@@ -64,7 +64,7 @@ fn each_question_has_its_answer(browser: &mut Browser) {
     browser.wait_for_text("<img src=x onerror=alert(1)>");
     assert_eq!(browser.value("document.querySelectorAll('main img').length"), 0);
     for (key, parts) in [
-        ("2", ["Yes. app 1.1.0 is on its way", "The seed halts the rollout at 20 %"]),
+        ("2", ["A release of app has failed on 100 machines", "when stage 3 opens"]),
         ("3", ["Held by an operator", "inventory week"]),
         ("4", ["One download for each install would have cost", "All that left the seed"]),
         ("5", ["100 machines could not install the new release of app stable", "See what helps"]),
@@ -117,27 +117,29 @@ fn scripts_decide_correctly(browser: &mut Browser) {
     let answer = format!("import('/view-soon.js').then(({{ answer }}) => answer({overview}).text)");
     assert_eq!(browser.value(&answer), "Nothing");
 
-    // After two hours of a pause, a stage that was an hour away still is.
-    let stages = json!([{ "percent": 100, "at": "2026-11-22T11:00:00Z" }]);
-    let paused = json!({ "rollout": { "stages": stages }, "paused_at": "2026-11-22T10:00:00Z" });
-    let stage = format!("stagesIn({paused}, '2026-11-22T12:00:00Z')[0].at");
-    let stage = format!("import('/view-rollout.js').then(({{ stagesIn }}) => {stage})");
-    assert_eq!(browser.value(&stage), "2026-11-22T13:00:00.000Z");
+    // The node decides the health, and the page shows the worst.
+    for (healths, expected) in [
+        (["healthy", "healthy"], "Yes, none is under way"),
+        (["healthy", "unknown"], "No results"),
+        (["healthy", "progressing"], "1 under way"),
+        (["progressing", "degraded"], "Some failures"),
+        (["paused", "halted"], "No, 1 channel is halted"),
+    ] {
+        let row =
+            |health| json!({ "version": "1.0.0", "outcomes": {}, "progress": { "health": health, "offers": [] } });
+        let overview = json!({ "channels": healths.map(row), "fleet": { "channels": [], "role": "seed" } });
+        let answer = format!("import('/view-rollout.js').then(({{ answer }}) => answer({overview}).text)");
+        assert_eq!(browser.value(&answer), expected);
+    }
 
-    // An operator resumed the channel, so that there are no votes.
-    let answer = |browser: &mut Browser, other: &str, nodes: u32, is_urgent: bool| {
-        let row = json!({
-            "product": "app", "channel": "stable", "version": "1.0.0", "rollout_percent": 100, "is_urgent": is_urgent
-        });
-        let counts = json!([{ "state": "current", "nodes": 98 }, { "state": other, "nodes": nodes }]);
-        let channel = json!({ "product": "app", "channel": "stable", "counts": counts });
-        let overview = json!({ "channels": [row], "fleet": { "channels": [channel], "role": "seed" } });
-        browser.value(&format!("import('/view-rollout.js').then(({{ answer }}) => answer({overview}).text)"))
-    };
-    assert_eq!(answer(browser, "failed", 2, false), "Yes, none is under way");
-    assert_eq!(answer(browser, "failed", 98, false), "Many failures");
-    // Some machines have not rolled back yet.
-    assert_eq!(answer(browser, "offline", 98, true), "Yes, 1 under way");
+    // A halted offer can be resumed and not advanced. A peer has no counts.
+    let stages = json!([{ "to": "ring=lab", "state": "open" }, { "to": "100", "state": "closed", "delay_s": 60 }]);
+    let offer = |version, state| json!({ "version": version, "state": state, "text": "", "stages": stages });
+    let row = json!({ "progress": { "offers": [offer("1.2.0", "halted"), offer("1.1.0", "awaits_success")] } });
+    let buttons =
+        format!("[...offers({row}, new Date(), true).querySelectorAll('button')].map((one) => one.textContent)");
+    let buttons = format!("import('/offers.js').then(({{ offers }}) => {buttons})");
+    assert_eq!(browser.value(&buttons), json!(["Resume 1.2.0", "Open stage 2 now"]));
 }
 
 /// Checks that no element is wider than the screen of a phone.
@@ -158,8 +160,9 @@ fn changes_a_rollout(browser: &mut Browser) {
     shows_a_refusal(browser);
     for (button, question, text, result) in [
         ("Pause", "Pause: app stable?", "too slow", "too slow"),
-        ("Resume", "The stages continue where they were paused", "", "Yes. app 1.1.0 is on its way"),
-        ("Roll back to 1.0.0", "All machines roll back to 1.0.0 now", "", "All machines roll back to this release"),
+        ("Resume", "The stages continue where they were paused", "", "A release of app has failed"),
+        ("Open stage 3 now", "The next stage of 1.1.0 opens now", "", "stage 3 of 3 is open"),
+        ("Roll back to 1.0.0", "This affects 4,316 machines", "", "Machines roll back to app 1.0.0"),
     ] {
         let buttons = "[...document.querySelectorAll('[data-change]')]";
         let found = format!("{buttons}.filter((button) => button.textContent === '{button}').slice(0, 1)");

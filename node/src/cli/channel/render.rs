@@ -99,7 +99,9 @@ fn render_offer(offer: &OfferSummary, painter: Painter) -> String {
     for (index, stage) in offer.stages.iter().enumerate() {
         let state = match (stage.state, stage.opens_at) {
             (StageState::Closed, Some(at)) => Cell::new(format!("opens {at}")),
-            (StageState::Closed, None) if stage.delay_s > 0 && index > 0 => {
+            (StageState::Closed, None)
+                if stage.delay_s > 0 && index > 0 && offer.condition != OfferCondition::Halted =>
+            {
                 Cell::new(format!("opens {} after stage {index}", duration_text(stage.delay_s)))
             }
             (StageState::Passed, _) => Cell::new("passed").styled(Style::Good),

@@ -17,6 +17,7 @@ pub(super) const FILES: &[(&str, &str, &str)] = &[
     ("/dom.js", SCRIPT, include_str!("page/dom.js")),
     ("/format.js", SCRIPT, include_str!("page/format.js")),
     ("/machines.js", SCRIPT, include_str!("page/machines.js")),
+    ("/offers.js", SCRIPT, include_str!("page/offers.js")),
     ("/url.js", SCRIPT, include_str!("page/url.js")),
     ("/view-bytes.js", SCRIPT, include_str!("page/view-bytes.js")),
     ("/view-rollout.js", SCRIPT, include_str!("page/view-rollout.js")),

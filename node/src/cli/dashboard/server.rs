@@ -40,7 +40,7 @@ pub(super) struct DashboardState {
     pub(super) auth: DashboardAuth,
     /// The node's data directory.
     pub(super) data_dir: PathBuf,
-    /// Whether the dashboard may pause, resume and roll back channels.
+    /// Whether the dashboard may pause, resume, advance and roll back channels.
     pub(super) may_change: bool,
     /// The node's recent responses, as (request target, time, response). The mutex also makes the dashboard send one
     /// query to the node at a time.
@@ -144,8 +144,10 @@ impl DashboardState {
             | NodeRequest::Fleet(_) => true,
             NodeRequest::ChangeChannel(request) => {
                 // Only the command line can roll back further than the last known good release.
-                let is_rollout =
-                    matches!(request.change, Change::Pause { .. } | Change::Resume { .. } | Change::Back { to: None });
+                let is_rollout = matches!(
+                    request.change,
+                    Change::Pause { .. } | Change::Resume { .. } | Change::Advance { .. } | Change::Back { to: None }
+                );
                 self.may_change && is_rollout
             }
             _ => false,

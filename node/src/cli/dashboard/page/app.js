@@ -152,20 +152,39 @@ async function copy(button) {
   setTimeout(() => button.classList.remove('copied'), 1500);
 }
 
-// Name and description of each change of a channel. PREVIOUS is replaced.
+// For each change of a channel: its name, its description, and its request. VERSION is replaced.
 const CHANGES = {
-  pause: ['Pause', 'No machine installs from this channel until somebody resumes it. Machines that have the release keep it.'],
-  resume: ['Resume', 'The stages continue where they were paused. If this release has failed, more machines get it now.'],
-  back: ['Roll back', 'All machines roll back to PREVIOUS now, even outside maintenance windows.'],
+  pause: ['Pause', 'No machine installs from this channel until somebody resumes it. Machines that have the release keep it.', (_, reason) => ({ pause: { reason } })],
+  resume: ['Resume', 'The stages continue where they were paused.', () => ({ resume: {} })],
+  forgive: ['Resume', 'The halt of VERSION ends, and its failures so far no longer count. More machines get it now.', (version) => ({ resume: { version } })],
+  advance: ['Open the next stage', 'The next stage of VERSION opens now, without waiting for a success or the soak time.', (version) => ({ advance: { version } })],
+  back: ['Roll back', 'All machines roll back to VERSION now, even outside maintenance windows.', () => ({ back: {} })],
 };
 
-function change({ product, channel, previous, change }) {
+// The reasons why machines cannot follow a rollback.
+const STRANDED = { gone: 'gone', held: 'held', no_build: 'no build for the platform' };
+
+// The result of a dry run, as paragraphs.
+function impact({ affected = {}, warnings }) {
+  const groups = Object.entries(affected);
+  const all = groups.reduce((sum, [, { machines }]) => sum + machines, 0);
+  const stranded = groups.filter(([effect]) => STRANDED[effect]).map(([effect, { machines, names }]) =>
+    `${plural(machines, 'machine')} cannot follow (${STRANDED[effect]}): ${names.join(', ')}${machines > names.length ? ', …' : ''}`);
+  return [`This affects ${plural(all, 'machine')}.`, ...stranded, ...warnings].map((text) => h('p', {}, prose(text)));
+}
+
+function change({ product, channel, version, change }) {
   const dialog = document.getElementById('change');
   const form = dialog.querySelector('form');
   const { reason, refusal, yes } = form.elements;
-  const [name, text] = CHANGES[change];
+  const [name, text, request] = CHANGES[change];
+  const send = (dry_run) => post('/v1/change_channel', { product, channel, change: request(version, reason.value || null), dry_run });
   dialog.querySelector('h2').textContent = `${name}: ${product} ${channel}?`;
-  dialog.querySelector('p').textContent = text.replace('PREVIOUS', previous);
+  dialog.querySelector('p').textContent = text.replace('VERSION', version);
+  // Each dialog has its own element, so that a late response cannot show up in the next one.
+  const preview = h('div', {});
+  document.getElementById('impact').replaceChildren(preview);
+  if (change === 'back') send(true).then((result) => show(preview, impact(result)), (problem) => show(preview, h('p', {}, prose(problem.message))));
   yes.textContent = name;
   reason.parentElement.hidden = change !== 'pause';
   reason.value = '';
@@ -178,7 +197,7 @@ function change({ product, channel, previous, change }) {
     show(refusal);
     yes.disabled = true;
     try {
-      await post('/v1/change_channel', { product, channel, change: { [change]: change === 'pause' ? { reason: reason.value || null } : {} } });
+      await send(false);
       dialog.close();
     } catch (problem) {
       show(refusal, prose(problem.message));

@@ -8,12 +8,6 @@ export function command(text, line) {
     h('code', {}, line), h('button', { type: 'button', 'data-copy': line, 'aria-label': `Copy the command ${line}` }, 'Copy'));
 }
 
-// The command that resumes a channel. After failures, the same release would only fail again.
-export function resume({ product, channel }, hasFailed) {
-  const text = hasFailed ? 'Publish a fixed release first. Then run at the seed:' : 'To resume, run at the seed:';
-  return command(text, `updraft channel resume ${product}:${channel}`);
-}
-
 // A hint of the node, such as `do this: updraft that`. The command in it can be copied.
 export function hint(text) {
   const found = /^(?:(.*): )?(updraft [a-z].*)$/.exec(text);

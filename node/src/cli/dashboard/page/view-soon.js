@@ -25,11 +25,11 @@ function tasks(overview) {
     const isThis = (row) => row.product === product && row.channel === channel;
     const followed = fleet.channels.find(isThis);
     if (isPeer(overview) && !followed) continue;
-    const failed = followed?.counts.some(({ state }) => state === 'failed');
-    add('problem', `${product} ${channel} is paused${reason ? `: ${reason}` : ''}`, commands(overview.channels.find(isThis), failed));
+    const row = overview.channels.find(isThis);
+    add('problem', `${product} ${channel} is ${row?.is_halted && !row.pause ? 'halted' : 'paused'}${reason ? `: ${reason}` : ''}`, row && commands(row));
   }
   for (const { product, channel, counts } of fleet.channels) {
-    const number = (state) => counts.reduce((sum, row) => sum + (row.state === state && row.gate !== 'pause' ? row.nodes : 0), 0);
+    const number = (state) => counts.reduce((sum, row) => sum + (row.state === state && !['pause', 'halt'].includes(row.gate) ? row.nodes : 0), 0);
     machines(number('failed'), `could not install the new release of ${product} ${channel}`, { product, channel, state: 'failed' });
     machines(number('blocked'), `cannot update ${product} ${channel} until an operator acts`, { product, channel, state: 'blocked' });
   }

@@ -24,7 +24,7 @@ export const GATES = {
   floor: ['The release is below the security floor', 'Publish a higher version.'],
   yank: ['The release was yanked', 'Publish a higher version.'],
   halt: ['The release is halted', 'Publish a fix. If only the machines were at fault, run at the seed:', 'updraft channel resume PRODUCT:CHANNEL'],
-  pause: ['The channel is paused', 'If the release is bad, publish a better one first. To resume, run at the seed:', 'updraft channel resume PRODUCT:CHANNEL'],
+  pause: ['The channel is paused', 'To resume, run at the seed:', 'updraft channel resume PRODUCT:CHANNEL'],
   quarantine: ['The release failed', 'The install is retried later. To retry now, run on the machine:', 'updraft install PRODUCT'],
   hold: ['Held by an operator', 'Remove the hold on the machine:', 'updraft unhold PRODUCT'],
   machine: ['A problem on the machine blocks the install', 'See the reason: free some space, correct the owner of the files, or let the node restart the service.'],

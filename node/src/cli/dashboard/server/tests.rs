@@ -71,6 +71,8 @@ async fn a_logged_in_browser_may_only_do_what_is_allowed() {
         for (change, is_allowed) in [
             (r#"{"pause":{}}"#, may_change),
             (r#"{"resume":{}}"#, may_change),
+            (r#"{"resume":{"version":"1.0.0"}}"#, may_change),
+            (r#"{"advance":{}}"#, may_change),
             (r#"{"back":{}}"#, may_change),
             (r#"{"back":{"to":"0.1.0"}}"#, false),
             (r#"{"yank":{"version":"1.0.0"}}"#, false),
