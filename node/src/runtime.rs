@@ -243,6 +243,7 @@ impl Runtime {
         let LiveSettings { keep_releases, max_peers, gone_after_s, .. } = *started_with;
         let site = started_with.site.clone();
         let settings = LiveSettings { keep_releases, max_peers, site, gone_after_s, ..config.settings };
+        self.http_backend.set(|snapshot| snapshot.labels.clone_from(&settings.labels));
         self.input(Input::Configure(Box::new(settings))).await;
     }
 

@@ -100,14 +100,16 @@ pub struct NodeStatus {
 }
 
 impl NodeStatus {
-    /// Drops the results if the status would not fit into a frame. The seed then has the last report of each product.
+    /// Drops the results and hints if the status would not fit into a frame. The seed then has the last report of each product.
     #[must_use]
     pub fn within_frame(mut self) -> Self {
         /// Bytes that a frame needs around the status.
         const ENVELOPE_BYTES: usize = 32;
         let length = serde_json::to_vec(&self).map_or(0, |json| json.len()) + ENVELOPE_BYTES;
         if length > MAX_CONTROL_FRAME_BYTES as usize {
-            self.products.values_mut().for_each(|record| record.results.clear());
+            for record in self.products.values_mut() {
+                (record.results, record.is_own, record.is_held) = (Vec::new(), false, false);
+            }
         }
         self
     }
@@ -140,6 +142,12 @@ pub struct ProductRecord {
     /// them.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_for_devices: bool,
+    /// Whether the machine's own settings name the product, so that no assignment affects it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_own: bool,
+    /// Whether an operator holds every update. A closed gate says so only while an update is due.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_held: bool,
 }
 
 /// A gate that keeps a node from installing the release of its channel.

@@ -109,7 +109,7 @@ impl ServedRepository for FakeRepository {
     }
 
     fn report(&self, feedback: DeviceFeedback) -> BoxFuture<'_, bool> {
-        Box::pin(ready(feedback.action == feeds::hawkbit::action_id("1.1.0", &Digest::of(BODY))))
+        Box::pin(ready(feedback.action == feeds::hawkbit::action_id("1.1.0", &Digest::of(BODY), 0)))
     }
 
     fn admits_guests(&self) -> bool {
@@ -144,6 +144,7 @@ impl ServedRepository for FakeRepository {
 
     fn update(&self, query: &UpdateQuery) -> UpdateResponse {
         let offer = UpdateOffer {
+            attempts: 0,
             product: "editor".parse().expect("a name"),
             version: "1.1.0".to_owned(),
             platform: updraft_protocol::names::Platform::any(),

@@ -98,6 +98,9 @@ pub(crate) struct UpdateOffer {
     /// Attributes that the publisher set on the release for third-party update clients.
     #[serde(skip)]
     pub attributes: BTreeMap<String, String>,
+    /// The number of times that a hawkBit device has installed the release before.
+    #[serde(skip)]
+    pub attempts: usize,
 }
 
 impl UpdateQuery {

@@ -93,6 +93,8 @@ fn control() -> impl Strategy<Value = ControlMessage> {
                     results: InstallResult::of(&last).into_iter().collect(),
                     last: Some(last).filter(|last| !last.text.is_empty()),
                     is_for_devices: opens_at > 2,
+                    is_own: opens_at > 3,
+                    is_held: opens_at > 4,
                 };
                 ControlMessage::Status(Box::new(NodeStatus {
                     platform: (opens_at > 1).then(Platform::any),
@@ -249,7 +251,14 @@ fn the_longest_status_fits_a_frame() {
     let version: Version = format!("1.0.0-{}", "x".repeat(MAX_VERSION_BYTES - 6)).parse().expect("a version");
     let last = InstallReport { version: version.clone(), outcome: InstallOutcome::RolledBack, ..attempt(&text) };
     let results = vec![InstallResult::of(&last).expect("an end"); MAX_OFFERS];
-    let record = ProductRecord { runs: Some(version), last: Some(last), results, is_for_devices: true };
+    let record = ProductRecord {
+        runs: Some(version),
+        last: Some(last),
+        results,
+        is_for_devices: true,
+        is_own: true,
+        is_held: true,
+    };
     let closed = |number| ClosedGate {
         channel: name(0).parse().expect("a name"),
         gate: "x".repeat(32),

@@ -116,7 +116,7 @@ fn install_inputs(peer: &PeerId, artifact: Digest) -> Vec<SwarmInput> {
             reason: None,
         };
         let runs = Some(semver::Version::new(1, minor, 0));
-        let record = ProductRecord { runs, last, results: (1..5).map(result).collect(), is_for_devices: false };
+        let record = ProductRecord { runs, last, results: (1..5).map(result).collect(), ..ProductRecord::default() };
         let products = [((product(), Channel::stable()), record)].into();
         ControlMessage::Status(Box::new(NodeStatus {
             closed,

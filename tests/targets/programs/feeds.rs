@@ -180,3 +180,51 @@ fn a_device_is_not_offered_again_what_it_has_installed() {
     until("a deployment for another device", || deployment(&mirror, 1));
     assert_eq!(deployment(&mirror, 0), None, "the peer has started again");
 }
+
+#[test]
+fn feeds_and_devices_follow_the_offers_and_a_rollback() {
+    let scratch = tempfile::tempdir().expect("a temporary directory");
+    let seed = seed(PROGRAM, scratch.path());
+    let publish = |version: &str, arguments: &[&str]| {
+        let file = scratch.path().join(version).join("update.swu");
+        write(&file, version);
+        seed.publish(&file, version, arguments);
+    };
+    publish("1.0.0", &[]);
+    publish("1.1.0", &["--rollout", "ring=lab@now,100@+1d"]);
+    let ticket = seed.ticket(&[]);
+    let arguments = ["peer", "--join", &ticket, "--mirror", "app", "--http", "127.0.0.1:0", "--labels", "ring=lab"];
+    let peer = NodeProcess::start(PROGRAM, &scratch.path().join("peer"), arguments);
+    let feed_has = |path: &str, version: &str| {
+        let has = || String::from_utf8_lossy(&http::get(&peer.http(), path, &[]).body).contains(version);
+        until(path, || has().then_some(()));
+    };
+    // A client without an id is in the stage of its node. Another one needs a release that the node never wanted.
+    feed_has("/feeds/sparkle/app/macos-universal.xml", "/1.1.0/");
+    feed_has("/feeds/sparkle/app/macos-universal.xml?id=a", "/1.0.0/");
+    feed_has("/feeds/velopack/app/releases.linux.json?stagingId=a", "\"1.0.0\"");
+
+    let token = format!("TargetToken {}", seed.json(["token", DEVICES[0]])["token"].as_str().expect("a text"));
+    let get = |path: &str| http::get(&peer.http(), path, &[("Authorization", &token)]);
+    let install = |version: &str, finished: &str| {
+        let path = until(version, || {
+            let poll = get("/app/controller/v1/device-1").json();
+            let link = poll["_links"]["deploymentBase"]["href"].as_str()?;
+            let path = link.strip_prefix(&format!("http://{}", peer.http()))?.to_owned();
+            (get(&path).json()["deployment"]["chunks"][0]["version"] == version).then_some(path)
+        });
+        let report = format!(r#"{{"status":{{"execution":"closed","result":{{"finished":"{finished}"}}}}}}"#);
+        assert_eq!(
+            http::post(&peer.http(), &format!("{path}/feedback"), ("Authorization", &token), &report).status,
+            200
+        );
+        path
+    };
+    install("1.1.0", "failure");
+    let first = install("1.0.0", "success");
+    publish("1.2.0", &[]);
+    install("1.2.0", "success");
+    seed.run(["channel", "rollback", "app", "--to", "1.0.0"]).succeeded();
+    assert_ne!(install("1.0.0", "success"), first, "a client never installs one action twice");
+    feed_has("/feeds/squirrel/app/darwin-arm64/1.2.0", "/1.0.0/");
+}

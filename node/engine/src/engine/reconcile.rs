@@ -7,11 +7,12 @@ use rand::RngExt as _;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::meta::MetaFile;
 use updraft_protocol::names::Platform;
+use updraft_protocol::node_status::Labels;
 use updraft_protocol::release::Release;
 
 use super::{Engine, EngineConfig};
 use crate::install::maintenance::OwnWindows;
-use crate::install::plan::PlanAction;
+use crate::install::plan::{PlanAction, PlanInput, PlanVerdict, plan};
 use crate::install::{Builds, PlanContext, Recovered, Subscription, SubscriptionSpec, transaction_id};
 use crate::io::{Effect, InstallResponse, Now};
 use crate::metadata::catalog::{CatalogView, DownloadTarget};
@@ -73,6 +74,7 @@ impl Engine {
         wanted.extend(self.to_reconstruct(&view));
         wanted.extend(self.missing_to_fetch(now));
         wanted.extend(prefetch);
+        wanted.extend(self.for_last_stage(&view, now));
         let mut downloads: Vec<DownloadTarget> =
             wanted.iter().flat_map(|release| self.files_for(release, &view, now)).collect();
         downloads.extend(self.pushed_downloads(&view, now));
@@ -89,6 +91,18 @@ impl Engine {
         let complete: Vec<Digest> =
             wanted.iter().map(|release| release.artifact).filter(|artifact| self.fetch.is_complete(artifact)).collect();
         self.notify_complete(&complete);
+    }
+
+    /// The releases that mirrors need for clients in the last stage, while the node's own stage has a newer one.
+    fn for_last_stage(&self, view: &CatalogView, now: Now) -> Vec<Arc<Release>> {
+        let mirrors = self.subscriptions.iter().filter(|subscription| subscription.spec.directory.is_none());
+        let releases = mirrors.filter_map(|mirror| {
+            let (spec, own, labels) = (&mirror.spec, &mirror.wanted()?.id.version, Labels::new());
+            let last = PlanInput::new(&spec.product, &spec.channel, spec.platform(&self.config.platform), &labels);
+            let plan = plan(Some(view), &last, now.wall);
+            plan.offered.filter(|release| plan.verdict == PlanVerdict::Install && release.id.version < *own)
+        });
+        releases.collect()
     }
 
     /// Adds a subscription for each platform that has builds of its own, for products that this node mirrors for all

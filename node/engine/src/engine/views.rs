@@ -10,8 +10,8 @@ use updraft_protocol::release::Release;
 use updraft_protocol::time::UtcTime;
 
 use super::{Engine, RateLimitCounts};
-use crate::install::Subscription;
 use crate::install::plan::{Gate, GateName, PlanInput, PlanVerdict, ROLLOUT_HEAD_AGE_S, plan};
+use crate::install::{Holds, Subscription};
 use crate::io::{InstallState, LiveSettings, Now};
 use crate::metadata::catalog::CatalogView;
 use crate::peers::PeerSession;
@@ -199,9 +199,11 @@ impl Engine {
     /// A message if this node cannot tell whether there is an update: its clock is not trusted, or its metadata has
     /// expired or is stale.
     pub fn offer(view: &CatalogView, client: &UpdateClient<'_>, now: UtcTime) -> Result<Option<Arc<Release>>, String> {
-        let labels = Labels::new();
-        let unknown = PlanInput::new(client.product, client.channel, client.platform, &labels);
-        let plan = plan(Some(view), &PlanInput { installed: client.version, node_id: client.id, ..unknown }, now);
+        let versions = client.unusable.iter().map(|version| (version.clone(), String::new())).collect();
+        let holds = Holds { everything: None, versions };
+        let unknown = PlanInput::new(client.product, client.channel, client.platform, client.labels);
+        let input = PlanInput { installed: client.version, node_id: client.id, holds: Some(&holds), ..unknown };
+        let plan = plan(Some(view), &input, now);
         if plan.verdict == PlanVerdict::Install {
             return Ok(plan.offered);
         }
@@ -233,4 +235,7 @@ pub struct UpdateClient<'a> {
     pub version: Option<&'a semver::Version>,
     /// The client's identifier, which determines its rollout percentile; `None` if the client sent no identifier.
     pub id: Option<&'a [u8]>,
+    pub labels: &'a Labels,
+    /// Versions that the client cannot take. It gets an older offer in their place, if that is an update.
+    pub unusable: &'a [semver::Version],
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::node_status::ProductRecord;
-use updraft_protocol::outcome::{InstallOutcome, InstallReport, truncate_message};
+use updraft_protocol::outcome::{InstallOutcome, InstallReport, InstallResult, truncate_message};
 use updraft_protocol::time::UtcTime;
 
 use crate::io::{DeviceKey, DeviceRecord, DeviceReport};
@@ -78,7 +78,7 @@ impl DeviceRegistry {
         let last =
             InstallReport { number: 0, version: version.clone(), artifact: *artifact, outcome: *outcome, at, text };
         let is_repeated = |before: &InstallReport| before.version == *version && before.is_same(&last);
-        if record.ended.contains(version) || record.last.as_ref().is_some_and(is_repeated) {
+        if record.is_done_with(version) || record.last.as_ref().is_some_and(is_repeated) {
             return None;
         }
         (record.seen, record.last) = (Some(now), Some(last));
@@ -87,6 +87,8 @@ impl DeviceRegistry {
                 record.ended.remove(0);
             }
             record.ended.push(version.clone());
+            record.failed.retain(|failed| record.ended.contains(failed));
+            record.failed.extend(outcome.is_failure().then(|| version.clone()));
         }
         if *outcome == InstallOutcome::Installed {
             record.runs = Some(version.clone());
@@ -98,21 +100,27 @@ impl DeviceRegistry {
     /// describes the newest release that any device tried, and shows a failure if that release failed on any device. So
     /// the devices on a channel count as one machine towards an automatic halt.
     pub(crate) fn products(&self) -> BTreeMap<(Product, Channel), ProductRecord> {
-        let mut products: BTreeMap<_, ProductRecord> = BTreeMap::new();
+        // A device that has failed may have installed an older offer since.
+        let rank = |record: &DeviceRecord| {
+            let failed = record.failed.iter().map(|version| (version.clone(), InstallOutcome::Failed));
+            failed.chain(record.last.as_ref().map(|last| (last.version.clone(), last.outcome))).max()
+        };
+        let mut furthest = BTreeMap::new();
         for (device, record) in &self.0 {
-            let none = ProductRecord { is_for_devices: true, ..ProductRecord::default() };
-            let all = products.entry((device.product.clone(), device.channel.clone())).or_insert(none);
-            let rank = |last: &Option<InstallReport>| last.as_ref().map(|last| (last.version.clone(), last.outcome));
-            if rank(&record.last) > rank(&all.last) {
-                *all = ProductRecord {
-                    runs: record.runs.clone(),
-                    last: record.last.clone(),
-                    results: Vec::new(),
-                    is_for_devices: true,
-                };
+            let known = furthest.entry((device.product.clone(), device.channel.clone())).or_insert(record);
+            if rank(record) > rank(known) {
+                *known = record;
             }
         }
-        products
+        let failure = |version| InstallResult { version, number: 0, has_failed: true, at: None, reason: None };
+        let summary = |record: &DeviceRecord| ProductRecord {
+            runs: record.runs.clone(),
+            last: record.last.clone(),
+            results: record.failed.iter().cloned().map(failure).collect(),
+            is_for_devices: true,
+            ..ProductRecord::default()
+        };
+        furthest.into_iter().map(|(followed, record)| (followed, summary(record))).collect()
     }
 }
 
@@ -176,6 +184,44 @@ mod tests {
             "it is not up to date"
         );
         assert_eq!(said("two", 3, InstallOutcome::Installed), (Some(3), Some((3, InstallOutcome::Installed))));
+    }
+
+    #[test]
+    fn a_device_can_return_to_a_release_that_worked_and_never_to_one_that_failed() {
+        use InstallOutcome::{Failed, Installed};
+        let mut devices = DeviceRegistry::default();
+        for (release, outcome, is_news) in [
+            (1, Installed, true),
+            (3, Failed, true),
+            (2, Installed, true),
+            (3, Installed, false),
+            (1, Installed, true),
+            (1, Failed, false),
+            (2, Installed, true),
+        ] {
+            assert_eq!(apply(&mut devices, "one", release, outcome), is_news, "{release} {outcome}");
+        }
+        assert_eq!(devices.records().values().next().map(|record| record.attempts(&Version::new(1, 0, 0))), Some(2));
+    }
+
+    #[test]
+    fn a_record_of_0_1_0_tells_failures_from_earlier_releases() {
+        let [old, runs, failed] = [1, 2, 3].map(|major| Version::new(major, 0, 0));
+        let ended = vec![old, runs.clone(), failed];
+        let record = DeviceRecord { runs: Some(runs), ended, ..DeviceRecord::default() };
+        let is_done: Vec<bool> = record.ended.iter().map(|version| record.is_done_with(version)).collect();
+        assert_eq!(is_done, [false, true, true]);
+    }
+
+    #[test]
+    fn a_failure_is_still_reported_after_the_device_took_an_older_offer() {
+        let mut devices = DeviceRegistry::default();
+        assert!(apply(&mut devices, "one", 3, InstallOutcome::Failed));
+        assert!(apply(&mut devices, "one", 2, InstallOutcome::Installed));
+        assert!(apply(&mut devices, "two", 3, InstallOutcome::Installed));
+        let all = devices.products().into_values().next().expect("a product");
+        let results: Vec<_> = all.results.iter().map(|result| (result.version.major, result.has_failed)).collect();
+        assert_eq!((all.runs, results), (Some(Version::new(2, 0, 0)), vec![(3, true)]));
     }
 
     #[test]

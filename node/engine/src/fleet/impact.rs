@@ -11,6 +11,7 @@ use updraft_protocol::rollout::{ChannelPolicy, MachineSelector, legacy};
 
 use super::counters::ChannelKey;
 use super::machine_status::MachinePresence;
+use crate::install::plan::GateName;
 use crate::io::NodeRecord;
 use crate::metadata::catalog::CatalogView;
 
@@ -90,8 +91,10 @@ impl PolicyChange<'_> {
         if !node.terms.as_ref()?.covers(product) || others.any(|(_, policy)| assigns(policy)) {
             return None;
         }
-        let has_product = node.products.iter().any(|((own, _), record)| own == product && !record.is_for_devices);
+        let installs = || node.products.iter().filter(|((own, _), record)| own == product && !record.is_for_devices);
+        let has_product = installs().next().is_some();
         match (assigns(before), assigns(self.after)) {
+            _ if installs().any(|(_, record)| record.is_own) => None,
             (false, true) if !has_product => Some(MachineEffect::Installs),
             (true, false) if is_meant(self.after) => Some(MachineEffect::TooOld),
             (false, false) if is_meant(self.after) && !is_meant(before) && !has_product => Some(MachineEffect::TooOld),
@@ -112,10 +115,10 @@ impl PolicyChange<'_> {
         let is_yanked = |version: &Version| after.yanked.contains(version) && !before.yanked.contains(version);
         let is_rollback = after.is_rolled_back() && (after.recalled != before.recalled || after.pause != before.pause);
         if is_rollback && runs.is_some_and(|runs| after.recalled.contains(runs)) {
-            let is_held = node.closed_gate(self.followed).is_some_and(|closed| closed.gate == "hold");
+            let gate = node.closed_gate(self.followed).and_then(|closed| GateName::parse(&closed.gate));
             return Some(match presence {
                 MachinePresence::Gone => MachineEffect::Gone,
-                _ if is_held => MachineEffect::Held,
+                _ if record.is_held || gate == Some(GateName::Hold) => MachineEffect::Held,
                 _ if !self.has_build(node, record) => MachineEffect::NoBuild,
                 MachinePresence::Away => MachineEffect::Away,
                 MachinePresence::Connected => MachineEffect::RollsBack,

@@ -229,7 +229,7 @@ mod tests {
         let mut node = NodeRecord::new(at);
         let results = last.iter().filter_map(InstallResult::of).map(|result| InstallResult { at: Some(at), ..result });
         let (runs, results) = (Some(Version::new(1, runs, 0)), results.collect());
-        node.products = [(app(), ProductRecord { runs, last, results, is_for_devices: false })].into();
+        node.products = [(app(), ProductRecord { runs, last, results, ..ProductRecord::default() })].into();
         node.status.closed.extend(gate.map(|gate| ClosedGate {
             product: app().0,
             channel: app().1,

@@ -44,9 +44,26 @@ pub struct DeviceRecord {
     pub runs: Option<Version>,
     /// Versions whose install on the device has finished, in the order in which they finished.
     pub ended: Vec<Version>,
+    /// The versions among `ended` that failed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failed: Vec<Version>,
     /// The device's last install attempt.
     #[serde(default, deserialize_with = "if_understood")]
     pub last: Option<InstallReport>,
     /// Time of the last poll or report, accurate to half a day.
     pub seen: Option<UtcTime>,
+}
+
+impl DeviceRecord {
+    /// Whether the device runs `version`, or has failed on it. It may install any other, also one that it ran before.
+    pub fn is_done_with(&self, version: &Version) -> bool {
+        // A record of 0.1.0 has no `failed`. Every install since the last success has failed.
+        let success = self.ended.iter().rposition(|ended| Some(ended) == self.runs.as_ref());
+        self.failed.contains(version) || self.ended[success.unwrap_or(0)..].contains(version)
+    }
+
+    /// The number of installs of `version` that have ended on the device.
+    pub fn attempts(&self, version: &Version) -> usize {
+        self.ended.iter().filter(|ended| *ended == version).count()
+    }
 }

@@ -48,10 +48,15 @@ pub(crate) struct DeviceFeedback {
 }
 
 /// Computes hawkBit's action id for the deployment of a release. The id has 31 bits, because clients read no more. A
-/// client never installs the same id twice.
-pub(crate) fn action_id(version: &str, artifact: &Digest) -> u32 {
-    let [a, b, c, d, ..] = *Digest::of(format!("{version} {artifact}").as_bytes()).as_bytes();
+/// client never installs the same id twice, so the id depends on the device's earlier `attempts` with the release.
+pub(crate) fn action_id(version: &str, artifact: &Digest, attempts: usize) -> u32 {
+    let again = if attempts == 0 { String::new() } else { format!(" {attempts}") };
+    let [a, b, c, d, ..] = *Digest::of(format!("{version} {artifact}{again}").as_bytes()).as_bytes();
     u32::from_be_bytes([a & 0x7f, b, c, d])
+}
+
+fn action_of(offer: &UpdateOffer) -> u32 {
+    action_id(&offer.version, &offer.sha256, offer.attempts)
 }
 
 pub(in crate::gateway) fn routes() -> Router<SharedRepository> {
@@ -94,13 +99,12 @@ async fn handle(
     let offer = into_offer(repository.deployment(&authenticate(&caller, &followed, name)?).await)?;
     let base = caller_base_url(&*repository, &caller, &headers)?;
     if let Some(requested) = requested {
-        let offer = offer.filter(|offer| action_id(&offer.version, &offer.sha256) == requested);
+        let offer = offer.filter(|offer| action_of(offer) == requested);
         let offer = offer.ok_or_else(|| FeedError::not_found("there is no such deployment for this device"))?;
         return Ok(json(StatusCode::OK, &render(&base, &offer)));
     }
-    let href = |offer: UpdateOffer| {
-        format!("{base}/{followed}/controller/v1/{own}/deploymentBase/{}", action_id(&offer.version, &offer.sha256))
-    };
+    let href =
+        |offer: UpdateOffer| format!("{base}/{followed}/controller/v1/{own}/deploymentBase/{}", action_of(&offer));
     let links = offer.map_or(json!({}), |offer| json!({ "deploymentBase": { "href": href(offer) } }));
     let sleep = if caller.is_local { LOCAL_POLL_INTERVAL } else { POLL_INTERVAL };
     Ok(json(StatusCode::OK, &json!({ "config": { "polling": { "sleep": sleep } }, "_links": links })))
@@ -116,7 +120,7 @@ fn render(base: &str, offer: &UpdateOffer) -> Value {
         "_links": { "download": link, "download-http": link },
     });
     json!({
-        "id": action_id(&offer.version, &offer.sha256).to_string(),
+        "id": action_of(offer).to_string(),
         "deployment": {
             "download": "forced",
             "update": "forced",
@@ -187,6 +191,7 @@ mod tests {
             target: "releases/firmware/2.0.0/any/update.swu".to_owned(),
             format: ArtifactFormat::File,
             attributes: BTreeMap::from([("sha1".to_owned(), "ab".to_owned())]),
+            attempts: 0,
         };
         let link = json!({ "href": "http://127.0.0.1:8888/releases/firmware/2.0.0/any/update.swu" });
         let expected = json!({

@@ -9,6 +9,7 @@ use super::*;
 
 fn offer(platform: &str, name: &str, attributes: &[(&str, &str)]) -> UpdateOffer {
     UpdateOffer {
+        attempts: 0,
         product: "editor".parse().expect("a name"),
         version: "1.10.0".to_owned(),
         platform: platform.parse().expect("a name"),

@@ -51,7 +51,7 @@ async fn a_device_finds_its_deployment_and_reports() {
     let own = token("my device", "");
     let get = async |path: &str| get_once(&format!("GET {path} HTTP/1.1\r\nAuthorization: GatewayToken {own}")).await;
     let (status, _, body) = get("/editor/controller/v1/my%20device").await;
-    let action = feeds::hawkbit::action_id("1.1.0", &Digest::of(BODY));
+    let action = feeds::hawkbit::action_id("1.1.0", &Digest::of(BODY), 0);
     let link = format!("http://x/editor/controller/v1/my%20device/deploymentBase/{action}");
     assert_eq!(status, 200);
     assert!(body.contains(&format!("{{\"deploymentBase\":{{\"href\":\"{link}\"}}}}")), "{body}");

@@ -14,6 +14,7 @@ use prometheus_client::registry::Registry;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::members::{Door, Refusal, Signed, Terms};
 use updraft_protocol::names::{Channel, Platform, Product};
+use updraft_protocol::node_status::Labels;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::release::{ManifestRef, Release, ReleaseNotes};
 use updraft_protocol::tuf::{Freshness, RoleName, TargetResolution};
@@ -43,6 +44,8 @@ pub(crate) struct HttpSnapshot {
     /// The admission policy; `None` until the engine has set one.
     pub(crate) admission: Option<Arc<Door>>,
     pub(crate) devices: BTreeMap<DeviceKey, DeviceRecord>,
+    /// The labels of this node.
+    pub(crate) labels: Labels,
     pub(crate) metrics: Arc<Registry>,
 }
 
@@ -86,7 +89,7 @@ impl HttpBackend {
             public_url: config.public_url.as_ref().map(|url| url.to_string().trim_end_matches('/').to_owned()),
             rollout_id: (config.role == NodeRole::Peer).then(|| me.as_bytes().to_vec()),
             sites: sites(&config.subscriptions),
-            snapshot: Mutex::default(),
+            snapshot: Mutex::new(HttpSnapshot { labels: config.settings.labels.clone(), ..HttpSnapshot::default() }),
             suspects: Mutex::default(),
             throttle: UploadThrottle::default(),
             platform: config.platform.clone(),
@@ -130,19 +133,78 @@ impl HttpBackend {
 
     /// The newest stable release of every product for each platform.
     fn newest(&self, view: &CatalogView) -> Vec<UpdateOffer> {
-        let (channel, now) = (Channel::stable(), wall_clock());
+        let (channel, now, (id, labels)) = (Channel::stable(), wall_clock(), self.own_stage_keys());
         let newest = view.products().into_iter().flat_map(|product| {
             let releases = view.releases_of(product).iter();
             let platforms: BTreeSet<_> = releases.map(|release| &release.id.platform).collect();
             let offers = platforms.into_iter().filter_map(|platform| {
-                let id = self.rollout_id.as_deref();
-                let caller = UpdateClient { product, channel: &channel, platform, version: None, id };
+                let (channel, labels) = (&channel, &labels);
+                let caller = UpdateClient { product, channel, platform, version: None, id, labels, unusable: &[] };
                 let release = Engine::offer(view, &caller, now).ok()??;
                 (release.id.platform == *platform && self.is_complete(&release)).then(|| offer(&release))
             });
             offers.collect::<Vec<_>>()
         });
         newest.collect()
+    }
+
+    /// Responds to a query. `device` is the record of a hawkBit device, and empty for other clients.
+    fn find_update(&self, query: &UpdateQuery, device: &DeviceRecord) -> UpdateResponse {
+        let view = self.view();
+        let UpdateQuery::Newer { product, version, channel, platforms, caller } = query else {
+            return UpdateResponse::Newest(view.map(|view| self.newest(&view)).unwrap_or_default());
+        };
+        let Some(view) = view else { return UpdateResponse::UnknownProduct };
+        let Some(policy) = view.channels.get(&(product.clone(), channel.clone())) else {
+            let is_known = view.has_product(product);
+            return if is_known { UpdateResponse::UnknownChannel } else { UpdateResponse::UnknownProduct };
+        };
+        let (builds, now) = (builds(&view, product, platforms), wall_clock());
+        let is_unusable = |release: &Release| {
+            let is_staged = || policy.offer(&release.id.version).is_some_and(|offer| !policy.is_complete(offer, now));
+            // This node fetches neither a release ahead of its own stage, nor an older one for a device that failed.
+            let is_unexpected =
+                || caller.is_some() && is_staged() || device.failed.iter().max() > Some(&release.id.version);
+            device.is_done_with(&release.id.version)
+                || version.is_none() && release.min_from.is_some()
+                || is_unexpected() && !self.is_complete(release)
+        };
+        let (own_id, labels) = self.own_stage_keys();
+        let (id, labels) = caller.as_ref().map_or((own_id, labels), |id| (Some(id.as_bytes()), Labels::new()));
+        let (mut offered, mut out_of_date) = (Vec::new(), None);
+        for platform in platforms {
+            let own = builds.iter().filter_map(|build| view.release(product, &build.id.version, platform));
+            let unusable: Vec<_> = own.filter(|own| is_unusable(own)).map(|own| own.id.version.clone()).collect();
+            let (version, labels, unusable) = (version.as_ref(), &labels, unusable.as_slice());
+            match Engine::offer(&view, &UpdateClient { product, channel, platform, version, id, labels, unusable }, now)
+            {
+                Ok(release) => offered.extend(release),
+                Err(reason) => out_of_date = Some(format!("this node may be out of date: {reason}")),
+            }
+        }
+        // The newest version wins, whichever platform name has it. The build for all platforms comes last.
+        let here = offered.iter().rev().filter(|release| self.is_complete(release));
+        if let Some(release) =
+            here.max_by_key(|release| (&release.id.version, platforms.contains(&release.id.platform)))
+        {
+            let attempts = device.attempts(&release.id.version);
+            return UpdateResponse::Offer(UpdateOffer { attempts, ..offer(release) });
+        }
+        match (out_of_date, offered.first()) {
+            (Some(reason), _) => UpdateResponse::OutOfDate(reason),
+            (None, None) if builds.is_empty() => UpdateResponse::NoBuild,
+            (None, None) => UpdateResponse::NoUpdate,
+            (None, Some(_)) if !builds.iter().any(|release| self.is_complete(release)) => UpdateResponse::NotHere,
+            (None, Some(newer)) => {
+                UpdateResponse::OutOfDate(format!("this node does not have all of {} yet", newer.id.version))
+            }
+        }
+    }
+
+    /// The id and the labels that decide the stage of a client without an id: those of this node, unless it is a seed.
+    fn own_stage_keys(&self) -> (Option<&[u8]>, Labels) {
+        let id = self.rollout_id.as_deref();
+        (id, id.map(|_| lock(&self.snapshot).labels.clone()).unwrap_or_default())
     }
 
     /// Reports a device's input to the event loop, and waits until it is on disk. Returns `false` if the node is
@@ -218,6 +280,7 @@ fn offer(release: &Release) -> UpdateOffer {
         target: release.path.clone(),
         format: release.format,
         attributes: release.attributes.clone(),
+        attempts: 0,
     }
 }
 
@@ -282,47 +345,7 @@ impl ServedRepository for HttpBackend {
     }
 
     fn update(&self, query: &UpdateQuery) -> UpdateResponse {
-        let view = self.view();
-        match query {
-            UpdateQuery::Newest => UpdateResponse::Newest(view.map(|view| self.newest(&view)).unwrap_or_default()),
-            UpdateQuery::Newer { product, version, channel, platforms, caller } => {
-                let Some(view) = view else { return UpdateResponse::UnknownProduct };
-                if !view.channels.contains_key(&(product.clone(), channel.clone())) {
-                    let is_known = view.has_product(product);
-                    return if is_known { UpdateResponse::UnknownChannel } else { UpdateResponse::UnknownProduct };
-                }
-                let id = caller.as_ref().map(String::as_bytes).or(self.rollout_id.as_deref());
-                let now = wall_clock();
-                let (mut offered, mut out_of_date) = (Vec::new(), None);
-                for platform in platforms {
-                    let caller = UpdateClient { product, channel, platform, version: version.as_ref(), id };
-                    match Engine::offer(&view, &caller, now) {
-                        Ok(release) => {
-                            offered.extend(release.filter(|new| version.is_some() || new.min_from.is_none()));
-                        }
-                        Err(reason) => out_of_date = Some(format!("this node may be out of date: {reason}")),
-                    }
-                }
-                // The build for all platforms comes last.
-                let here = |release: &&Arc<Release>| self.is_complete(release);
-                let own = offered.iter().filter(here).find(|release| platforms.contains(&release.id.platform));
-                if let Some(release) = own.or_else(|| offered.iter().find(here)) {
-                    return UpdateResponse::Offer(offer(release));
-                }
-                let builds = builds(&view, product, platforms);
-                match (out_of_date, offered.first()) {
-                    (Some(reason), _) => UpdateResponse::OutOfDate(reason),
-                    (None, None) if builds.is_empty() => UpdateResponse::NoBuild,
-                    (None, None) => UpdateResponse::NoUpdate,
-                    (None, Some(_)) if !builds.iter().any(|release| self.is_complete(release)) => {
-                        UpdateResponse::NotHere
-                    }
-                    (None, Some(newer)) => {
-                        UpdateResponse::OutOfDate(format!("this node does not have all of {} yet", newer.id.version))
-                    }
-                }
-            }
-        }
+        self.find_update(query, &DeviceRecord::default())
     }
 
     fn deployment<'a>(&'a self, device: &'a DeviceKey) -> BoxFuture<'a, UpdateResponse> {
@@ -344,12 +367,7 @@ impl ServedRepository for HttpBackend {
             }
             let (product, version, channel) = (device.product.clone(), record.runs.clone(), device.channel.clone());
             let platforms = vec![self.platform.clone()];
-            let response = self.update(&UpdateQuery::Newer { product, version, channel, platforms, caller: None });
-            let has_ended = |version: &str| record.ended.iter().any(|ended| ended.to_string() == version);
-            match response {
-                UpdateResponse::Offer(offer) if has_ended(&offer.version) => UpdateResponse::NoUpdate,
-                response => response,
-            }
+            self.find_update(&UpdateQuery::Newer { product, version, channel, platforms, caller: None }, &record)
         })
     }
 
@@ -360,8 +378,12 @@ impl ServedRepository for HttpBackend {
             // Otherwise one token could fill the table of devices.
             let has_channel = view.channels.contains_key(&(device.product.clone(), device.channel.clone()));
             let mut releases = view.releases_of(&device.product).iter().filter(|_| has_channel);
-            let found = releases.find(|one| hawkbit::action_id(&one.id.version.to_string(), &one.artifact) == action);
-            // A release that was retired meanwhile is not offered again.
+            let record = lock(&self.snapshot).devices.get(&device).cloned().unwrap_or_default();
+            let found = releases.find(|one| {
+                let version = &one.id.version;
+                hawkbit::action_id(&version.to_string(), &one.artifact, record.attempts(version)) == action
+            });
+            // The install has ended already, or its release was retired meanwhile.
             let Some(release) = found else { return true };
             let (version, artifact) = (release.id.version.clone(), release.artifact);
             self.record_device(DeviceInput::Reported(DeviceReport { device, version, artifact, outcome, text })).await

@@ -84,7 +84,7 @@ mod tests {
         let device = DeviceKey { product, channel, name: "a \"name\"".to_owned() };
         let ended = vec![Version::new(1, 0, 0)];
         let seen = Some(UtcTime::from_unix(1_800_000_000));
-        let record = DeviceRecord { runs: Some(Version::new(1, 0, 0)), ended, last: None, seen };
+        let record = DeviceRecord { runs: Some(Version::new(1, 0, 0)), ended, failed: Vec::new(), last: None, seen };
         for record in [&DeviceRecord::default(), &record] {
             state.put_device(&device, record).expect("written");
         }

@@ -281,6 +281,8 @@ fn a_node_with_day_old_metadata_does_not_claim_that_there_is_nothing_newer() {
             platform: &platform,
             version: Some(&installed),
             id: None,
+            labels: &updraft_protocol::node_status::Labels::new(),
+            unusable: &[],
         };
         Engine::offer(&view, &caller, now).map(|release| release.map(|release| release.id.version.to_string()))
     };

@@ -1,4 +1,4 @@
-//! Tests of what a command says that it will hit.
+//! Tests of whom a channel reaches: the machines that a command will hit, and the releases that clients need.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,11 +8,13 @@ use updraft_engine::fleet::machine_status::MachinePresence::{self, Away, Connect
 use updraft_engine::io::NodeRecord;
 use updraft_engine::metadata::catalog::CatalogView;
 use updraft_engine::publish::policy::{Change, apply};
+use updraft_engine::{Engine, UpdateClient};
 use updraft_protocol::members::Terms;
-use updraft_protocol::names::Channel;
-use updraft_protocol::node_status::{ClosedGate, ProductRecord, parse_label};
+use updraft_protocol::names::{Channel, Platform};
+use updraft_protocol::node_status::{ProductRecord, parse_label};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::rollout::{ChannelPolicy, MachineSelector, Offer};
+use updraft_simulation::repository::offering_in_stages;
 
 use super::{app, at, pointing_to, release, version, view, view_of};
 
@@ -56,6 +58,8 @@ fn an_unassign_spares_machines_that_another_selector_or_channel_assigns() {
     let fleet = [("a", ""), ("b", "site=rome"), ("paris", "site=paris"), ("lab", "ring=lab")];
     let mut fleet = fleet.map(|(name, labels)| (machine(name, labels, Some("1.1.0")), Connected)).to_vec();
     fleet.push((machine("empty", "", None), Connected));
+    fleet.push((machine("own", "", Some("1.1.0")), Connected));
+    fleet[5].0.products[0].1.is_own = true;
     let change = Change::Unassign { from: selectors(&["all"]) };
     assert_eq!(impact(&view, &change, &fleet), [(MachineEffect::Uninstalls, "a b".to_owned())]);
 }
@@ -89,8 +93,7 @@ fn two_offers() -> CatalogView {
 fn a_rollback_names_the_machines_that_cannot_follow() {
     let new = |name| machine(name, "", Some("1.1.0"));
     let (mut held, mut arm) = (new("held"), new("arm"));
-    let (product, channel, gate) = (app(), Channel::stable(), "hold".to_owned());
-    held.status.closed.push(ClosedGate { product, channel, gate, reason: String::new(), opens_at: None });
+    held.products[0].1.is_held = true;
     arm.status.platform = "linux-aarch64".parse().ok();
     let behind = (machine("behind", "", Some("1.0.0")), Connected);
     let fleet =
@@ -107,12 +110,51 @@ fn a_rollback_names_the_machines_that_cannot_follow() {
 }
 
 #[test]
+fn a_rollback_warns_of_update_clients_that_cannot_downgrade() {
+    for (file, attribute, client) in [
+        ("app.AppImage", Some("tauri.signature"), Some("Tauri")),
+        ("app.zip", Some("sparkle.signature"), Some("Sparkle")),
+        ("app-full.nupkg", None, Some("Velopack")),
+        ("app.AppImage", None, Some("electron-updater")),
+        ("image.swu", Some("sha1"), None),
+    ] {
+        let mut view = two_offers();
+        let target = Arc::make_mut(&mut view.releases[0]);
+        (target.file_name, target.id.platform) = (file.parse().expect("a name"), Platform::any());
+        target.attributes.extend(attribute.map(|key| (key.to_owned(), String::new())));
+        let changed = apply(&view, &app(), &Channel::stable(), &Change::Back { to: None }, at(5)).expect("granted");
+        assert_eq!(changed.warnings.first().and_then(|warning| warning.split(' ').next()), client, "{file}");
+    }
+}
+
+#[test]
 fn a_yank_counts_who_keeps_the_release_and_who_does_not_get_it() {
     let fleet = [("has", "1.1.0"), ("waits", "1.0.0")].map(|(name, runs)| (machine(name, "", Some(runs)), Connected));
     let yank = |number| impact(&two_offers(), &Change::Yank { version: version(number), undo: false }, &fleet);
     let expected = [(MachineEffect::KeepsYanked, "has".to_owned()), (MachineEffect::SkipsYanked, "waits".to_owned())];
     assert_eq!(yank("1.1.0"), expected);
     assert_eq!(yank("1.0.0"), [(MachineEffect::KeepsYanked, "waits".to_owned())]);
+}
+
+#[test]
+fn an_update_client_gets_the_newest_offer_that_has_reached_it_and_that_it_can_take() {
+    let mut policy = offering_in_stages(version("1.2.0"), "ring=lab@now,100@+1d", at(0));
+    policy.offers.splice(..0, ["1.0.0", "1.1.0"].map(|number| Offer::to_all(version(number), at(0))));
+    let (view, product, channel, platform) = (view(policy), app(), Channel::stable(), Platform::any());
+    for (label, runs, unusable, expected) in [
+        ("", None, None, Some("1.1.0")),
+        ("", None, Some("1.1.0"), Some("1.0.0")),
+        ("ring=lab", Some("1.0.0"), None, Some("1.2.0")),
+        ("ring=lab", Some("1.0.0"), Some("1.2.0"), Some("1.1.0")),
+        ("ring=lab", Some("1.1.0"), Some("1.2.0"), None),
+    ] {
+        let (labels, runs) = (&parse_label(label).into_iter().collect(), runs.map(version));
+        let (product, channel, platform, unusable) = (&product, &channel, &platform, unusable.map(version));
+        let unusable = unusable.as_slice();
+        let client = UpdateClient { product, channel, platform, version: runs.as_ref(), id: None, labels, unusable };
+        let offered = Engine::offer(&view, &client, at(5)).expect("fresh").map(|release| release.id.version.clone());
+        assert_eq!(offered, expected.map(version), "{client:?}");
+    }
 }
 
 #[test]

@@ -98,7 +98,14 @@ impl Engine {
                 let runs = subscription.running().map(|running| running.version.clone());
                 (
                     (spec.product.clone(), spec.channel.clone()),
-                    ProductRecord { runs, last: last.clone(), results: results.clone(), is_for_devices: false },
+                    ProductRecord {
+                        runs,
+                        last: last.clone(),
+                        results: results.clone(),
+                        is_for_devices: false,
+                        is_own: !subscription.is_assigned,
+                        is_held: subscription.holds.everything.is_some(),
+                    },
                 )
             })
             .collect();

@@ -1,15 +1,33 @@
 //! Yanks and rollbacks. A rollback never widens a rollout, and never ends a halt.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use semver::Version;
 use updraft_protocol::names::Platform;
-use updraft_protocol::release::Release;
+use updraft_protocol::release::{ArtifactFormat, Release};
 use updraft_protocol::rollout::{Offer, PastOffer};
 
 use super::PolicyEditor;
 use super::offers::drop_offers;
 use crate::io::CommandRefusal;
+
+/// The reason why the update client for which a release was made cannot follow a rollback; `None` if it can, or if the
+/// release looks like one for nodes.
+fn downgrade_limit(release: &Release) -> Option<&'static str> {
+    let has = |prefix| release.attributes.keys().any(|key| key.starts_with(prefix));
+    let extension = release.file_name.as_str().rsplit('.').next()?.to_ascii_lowercase();
+    match extension.as_str() {
+        _ if release.format == ArtifactFormat::TarZst => None,
+        _ if has("tauri.") => Some("Tauri apps downgrade only with a `version_comparator` of their own"),
+        _ if has("sparkle.") => Some("Sparkle never downgrades an app"),
+        "nupkg" => Some("Velopack downgrades an app only with `AllowVersionDowngrade`"),
+        "appimage" | "deb" | "rpm" | "pacman" | "exe" | "msi" | "dmg" | "zip" => {
+            Some("electron-updater downgrades an app only with `allowDowngrade`, and Sparkle never does")
+        }
+        _ => None,
+    }
+}
 
 impl PolicyEditor<'_> {
     pub(super) fn yank(&mut self, version: &Version) -> Result<(), CommandRefusal> {
@@ -81,6 +99,12 @@ impl PolicyEditor<'_> {
             self.changes.push(format!("machines above {target} roll back now, also outside of maintenance windows"));
         }
         self.warn_of_platforms(&newest, &target, &builds);
+        let limits: BTreeSet<&str> = builds.iter().filter_map(|build| downgrade_limit(build)).collect();
+        self.warnings.extend(limits.iter().map(|limit| {
+            format!(
+                "{limit}; for apps that have updated, publish what is in {target} again as a version above {newest}"
+            )
+        }));
         Ok(())
     }
 
