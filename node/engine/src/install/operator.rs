@@ -119,7 +119,7 @@ impl Subscription {
                 )));
             }
             // `--now` must not apply to a release that is published while the command runs.
-            _ => offers.last().copied().filter(|_| request.is_immediate),
+            _ => offers.last().copied().or(installed).filter(|_| request.is_immediate),
         };
         let install = Some(InstallRequest { version: version.cloned(), is_immediate: request.is_immediate });
         self.request = Some(OperatorRequest { id, install, result: None });
