@@ -80,16 +80,19 @@ impl VirtualNetwork {
         index
     }
 
-    /// Adds a node that puts each release on probation, and enrols with a ticket that has these claims.
+    /// Adds a node that puts each release on probation, and enrols with a ticket that has these claims. If
+    /// `is_assigned`, it names no product itself.
     pub fn add_configured(
         &mut self,
         repository: &TestRepository,
         terms: &Terms,
+        is_assigned: bool,
         configure: impl FnOnce(&mut EngineConfig),
     ) -> usize {
         let stored = StoredState { activation: with_probation(), ..StoredState::default() };
-        self.add_node_as(repository, stored, true, |config| {
-            config.ticket = Some(repository.ticket_with(terms, vec![address(0)]));
+        self.add_node_as(repository, stored, !is_assigned, |config| {
+            (config.ticket, config.installs_assigned) =
+                (Some(repository.ticket_with(terms, vec![address(0)])), is_assigned);
             configure(config);
         })
     }

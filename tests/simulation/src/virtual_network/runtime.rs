@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use semver::Version;
-use updraft_engine::io::{Effect, EventKind, Input, InstallEffect, RolloutProgress};
+use updraft_engine::io::{Effect, EventKind, Input, InstallEffect, NodeEvent, RolloutProgress};
 use updraft_engine::publish::policy::Change;
 use updraft_protocol::names::Channel;
 use updraft_protocol::rollout::ChannelPolicy;
@@ -31,10 +31,12 @@ pub enum ObservedEvent {
     Passed(Version),
     /// The journal says that this version has failed.
     Failed(Version),
-    /// The journal says that the probation of this version has ended without a verdict, and that it stays in place.
+    /// An alarm says that the probation of this version has ended without a verdict, and that it stays in place.
     Abandoned(Version),
     /// The journal says that a rollback has ended.
     RolledBack,
+    /// The product is removed from the machine.
+    Removed,
     /// The seed has signed this policy by itself, and describes its changes.
     Progressed(Arc<ChannelPolicy>, Vec<String>),
 }
@@ -147,10 +149,13 @@ impl VirtualNetwork {
             Effect::Install { effect: InstallEffect::Switch { release_dir, .. }, .. } => {
                 self.record(index, ObservedEvent::Switched(version_of(release_dir)));
             }
+            Effect::Install { effect: InstallEffect::Remove { .. }, .. } => self.record(index, ObservedEvent::Removed),
+            Effect::Event(NodeEvent { kind: EventKind::Alarm, version: Some(version), .. }) if index > 0 => {
+                self.record(index, ObservedEvent::Abandoned(version.clone()));
+            }
             Effect::Journal(entry) => match entry.outcome.as_ref().map(|outcome| (outcome.kind, &outcome.version)) {
                 Some((EventKind::Installed, version)) => self.record(index, ObservedEvent::Passed(version.clone())),
                 Some((EventKind::InstallFailed, version)) => self.record(index, ObservedEvent::Failed(version.clone())),
-                Some((EventKind::Alarm, version)) => self.record(index, ObservedEvent::Abandoned(version.clone())),
                 Some((EventKind::RolledBack, _)) => self.record(index, ObservedEvent::RolledBack),
                 _ => {}
             },

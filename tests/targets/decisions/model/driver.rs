@@ -115,6 +115,8 @@ impl HistoryDriver {
 
     /// Starts a fleet that runs 1.0.0 and is known to its seed.
     fn set_up(&mut self, machines: &[MachineSpec]) {
+        // A channel on which no machine reports advances by the clock, which the model leaves out.
+        let machines = &[&[MachineSpec { needs_assignment: false, ..machines[0] }], &machines[1..]].concat();
         self.network.add(&self.repository, false);
         self.publish(ReleaseSpec::PLAIN);
         for spec in machines {
@@ -234,6 +236,7 @@ impl HistoryDriver {
                     self.model.attempt_ended(machine, release_of(version), false, head_version);
                 }
                 ObservedEvent::Abandoned(version) => self.model.abandoned(machine, release_of(version), head_version),
+                ObservedEvent::Removed => self.model.removed(machine, head_version),
                 ObservedEvent::RolledBack => self.model.rolled_back(machine),
             }
             self.transcript.push(at_ms, TranscriptEntry::Event(machine, event));

@@ -51,7 +51,7 @@ impl fmt::Debug for MachineSet {
 }
 
 /// The value of a machine's label `ring`. Turns apply to the machines in the shop.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum DeploymentRing {
     Shop,
     Lab,
@@ -71,11 +71,24 @@ pub(super) struct MachineSpec {
     pub(super) has_windows: bool,
     /// The machine's ticket is for an autoscaling group (`--members-for`).
     pub(super) is_short_lived: bool,
+    /// The machine names no product, and has it only while its ring is assigned.
+    pub(super) needs_assignment: bool,
+}
+
+impl DeploymentRing {
+    pub(super) fn label(self) -> &'static str {
+        if self == Self::Lab { "lab" } else { "shop" }
+    }
 }
 
 impl MachineSpec {
-    pub(super) const PLAIN: Self =
-        Self { ring: DeploymentRing::Shop, platform: MachinePlatform::Amd, has_windows: false, is_short_lived: false };
+    pub(super) const PLAIN: Self = Self {
+        ring: DeploymentRing::Shop,
+        platform: MachinePlatform::Amd,
+        has_windows: false,
+        is_short_lived: false,
+        needs_assignment: false,
+    };
 }
 
 /// The builds of a release.
@@ -200,6 +213,8 @@ pub(super) enum ChannelCommand {
     SetPlan(RolloutPlan),
     /// So many machines of the shop install at once; `None` for no limit.
     SetTurns(Option<usize>),
+    Assign(DeploymentRing),
+    Unassign(DeploymentRing),
     Pause,
     Resume,
     Rollback,

@@ -6,7 +6,7 @@ use updraft_simulation::virtual_network::ObservedEvent;
 use super::driver::play;
 use super::history::{
     ChannelCommand, DiskFault, FleetHistory, HistoryStep, MINUTE_MS, MachineAction, MachineId, MachineSpec,
-    ReleaseCommand, ReleaseHealth, ReleaseSpec, SECOND_MS, StopKind,
+    ReleaseCommand, ReleaseHealth, ReleaseSpec, RolloutPlan, SECOND_MS, StopKind,
 };
 use super::transcript::{RunTranscript, TranscriptEntry};
 
@@ -61,4 +61,10 @@ fn a_first_release_that_is_yanked_on_probation_is_no_success() {
 #[test]
 fn a_probation_that_a_yank_has_ended_is_no_failure() {
     check(&[MachineSpec::PLAIN], &[PUBLISH, SHORT_WAIT, YANK, LONG_WAIT, UNDO_YANK]);
+}
+
+#[test]
+fn install_now_does_not_apply_to_a_release_that_is_published_while_it_runs() {
+    let publish = HistoryStep::Publish(ReleaseSpec { rollout: Some(RolloutPlan::LAB_FIRST), ..ReleaseSpec::PLAIN });
+    check(&[MachineSpec::PLAIN], &[YANK, SHORT_WAIT, HistoryStep::Machine(0, MachineAction::InstallNow), publish]);
 }

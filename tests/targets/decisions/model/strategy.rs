@@ -16,6 +16,9 @@ use super::history::{
 const MAX_INITIAL_MACHINES: usize = 5;
 const MAX_EPISODES: usize = 32;
 
+const RINGS: [DeploymentRing; 2] = [DeploymentRing::Shop, DeploymentRing::Lab];
+const ASSIGNMENTS: [ChannelCommand; 2] = [ChannelCommand::Assign(RINGS[0]), ChannelCommand::Assign(RINGS[1])];
+
 /// An optional feature of a history.
 #[derive(Debug, Clone, Copy)]
 enum HistoryFeature {
@@ -32,6 +35,7 @@ enum HistoryFeature {
     Windows,
     Platforms,
     Steps,
+    Assignments,
 }
 
 /// Four random bits for each feature.
@@ -59,10 +63,11 @@ fn machines(mix: FeatureMix) -> impl Strategy<Value = MachineSpec> {
         mix.flag(HistoryFeature::Platforms, 0.4),
         mix.flag(HistoryFeature::Windows, 0.6),
         mix.flag(HistoryFeature::Autoscaling, 0.7),
+        mix.flag(HistoryFeature::Assignments, 0.7),
     );
-    (rings, flags).prop_map(|(ring, (is_arm, has_windows, is_short_lived))| {
+    (rings, flags).prop_map(|(ring, (is_arm, has_windows, is_short_lived, needs_assignment))| {
         let platform = if is_arm { MachinePlatform::Arm } else { MachinePlatform::Amd };
-        MachineSpec { ring, platform, has_windows, is_short_lived }
+        MachineSpec { ring, platform, has_windows, is_short_lived, needs_assignment }
     })
 }
 
@@ -141,6 +146,7 @@ fn channel_commands(mix: FeatureMix) -> (u32, impl Strategy<Value = HistoryStep>
         mix.weight(HistoryFeature::Withdrawals, 200),
         mix.weight(HistoryFeature::Overrides, 120),
         mix.weight(HistoryFeature::Turns, 20),
+        mix.weight(HistoryFeature::Assignments, 50),
     ];
     let commands = prop_oneof![
         weights[0] => plans().prop_map(ChannelCommand::SetPlan),
@@ -148,6 +154,7 @@ fn channel_commands(mix: FeatureMix) -> (u32, impl Strategy<Value = HistoryStep>
         weights[2] => withdrawals,
         weights[3] => on_a_release(overrides),
         weights[4] => select(&[Some(1), Some(1), Some(1), Some(2), None][..]).prop_map(ChannelCommand::SetTurns),
+        weights[5] => select([ASSIGNMENTS, RINGS.map(ChannelCommand::Unassign)].concat()),
     ];
     (weights.iter().sum(), commands.prop_map(HistoryStep::Channel))
 }
@@ -244,11 +251,12 @@ fn episodes(mix: FeatureMix) -> impl Strategy<Value = Vec<HistoryStep>> {
 pub(super) fn histories(random_bits: u64) -> impl Strategy<Value = FleetHistory> {
     let mix = FeatureMix(random_bits);
     // A channel is set up before its first rollout.
-    let turns =
-        select(&[1, 1, 2][..]).prop_map(|at_once| HistoryStep::Channel(ChannelCommand::SetTurns(Some(at_once))));
+    let turns = select(&[1, 1, 2][..]).prop_map(|at_once| ChannelCommand::SetTurns(Some(at_once)));
     let steps =
         (turns, proptest::collection::vec(episodes(mix), 0..=MAX_EPISODES)).prop_map(move |(turns, episodes)| {
-            mix.has(HistoryFeature::Turns).then_some(turns).into_iter().chain(episodes.concat()).collect()
+            let assignments = ASSIGNMENTS.into_iter().filter(|_| mix.has(HistoryFeature::Assignments));
+            let setup = assignments.chain(mix.has(HistoryFeature::Turns).then_some(turns));
+            setup.map(HistoryStep::Channel).chain(episodes.concat()).collect()
         });
     let machines = proptest::collection::vec(machines(mix), 1..=MAX_INITIAL_MACHINES);
     (steps, machines, any::<u64>().no_shrink()).prop_map(|(steps, machines, network_seed)| FleetHistory {

@@ -88,6 +88,7 @@ fn machine_text(spec: MachineSpec) -> String {
         (spec.platform == MachinePlatform::Arm, ", Arm"),
         (spec.has_windows, ", with windows"),
         (spec.is_short_lived, ", short-lived"),
+        (spec.needs_assignment, ", only if assigned"),
     ];
     format!("{:?}{}", spec.ring, options_text(options))
 }
@@ -127,7 +128,7 @@ impl fmt::Display for TranscriptEntry {
                 ]);
                 write!(f, "publish {release:?} ({:?}){rollout}{options}", spec.health)
             }
-            Self::Command(command, release) => write!(f, "channel {}", command_text(*command, *release)),
+            Self::Command(command, release) => write!(f, "seed: {}", command_text(*command, *release)),
             Self::Action(machine, action) => match action {
                 MachineAction::Hold => write!(f, "{machine:?}: hold"),
                 MachineAction::Unhold => write!(f, "{machine:?}: unhold"),
@@ -149,6 +150,7 @@ impl fmt::Display for TranscriptEntry {
                 ObservedEvent::Passed(version) => write!(f, "    {version} passes on {machine:?}"),
                 ObservedEvent::Failed(version) => write!(f, "    {version} fails on {machine:?}"),
                 ObservedEvent::Abandoned(version) => write!(f, "    {version} stays on {machine:?} without a verdict"),
+                ObservedEvent::Removed => write!(f, "    {machine:?} removes the product"),
                 ObservedEvent::RolledBack => write!(f, "    {machine:?} has rolled back"),
                 ObservedEvent::Progressed(_, changes) => write!(f, "    the seed signs: {}", changes.join("; ")),
             },
@@ -162,6 +164,8 @@ fn command_text(command: ChannelCommand, release: ReleaseNumber) -> String {
         ChannelCommand::SetPlan(plan) => format!("set --plan {plan}"),
         ChannelCommand::SetTurns(Some(at_once)) => format!("set --turns ring=shop:{at_once}"),
         ChannelCommand::SetTurns(None) => "set --turns off".to_owned(),
+        ChannelCommand::Assign(ring) => format!("assign --to ring={}", ring.label()),
+        ChannelCommand::Unassign(ring) => format!("unassign --from ring={}", ring.label()),
         ChannelCommand::Pause => "pause".to_owned(),
         ChannelCommand::Resume => "resume".to_owned(),
         ChannelCommand::Rollback => "rollback".to_owned(),

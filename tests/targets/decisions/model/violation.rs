@@ -5,13 +5,15 @@ use std::mem::{Discriminant, discriminant};
 use super::history::{MachineId, ReleaseNumber};
 
 /// The identity of a rule, without the data of one violation.
-pub(super) type RuleId = Discriminant<RuleViolation>;
+pub(super) type RuleId = (Discriminant<RuleViolation>, Option<InstallBar>);
 
 /// A broken rule. A machine "knows" a change of the channel once it has the head in which that was signed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum RuleViolation {
     /// A machine starts a release that it must not.
     ForbiddenInstall(MachineId, ReleaseNumber, InstallBar),
+    /// A machine removes the product although it must not yet.
+    ForbiddenRemoval(MachineId, InstallBar),
     /// A machine leaves a release on probation that has neither failed nor been withdrawn.
     NeedlessRevert { machine: MachineId, from: ReleaseNumber },
     /// A release passes where it is unhealthy, or fails where it is healthy.
@@ -52,6 +54,8 @@ pub(super) enum RuleViolation {
     MissingCanary { release: ReleaseNumber },
     /// A machine lacks a release that has reached it, and nothing is in its way.
     MissedRelease { machine: MachineId, runs: Option<ReleaseNumber>, target: ReleaseNumber },
+    /// A machine keeps a product that is no longer assigned, and nothing is in its way.
+    MissedRemoval { machine: MachineId },
     /// A probation does not end.
     StuckAttempt { machine: MachineId, release: ReleaseNumber },
     /// The fleet view does not show a machine's failure of the newest release, for example during a retry.
@@ -67,9 +71,11 @@ pub(super) enum RuleViolation {
     Panic { message: String },
 }
 
-/// A reason for which a machine must not start a release.
+/// A reason for which a machine must not start a release, or remove the product.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum InstallBar {
+    /// The assignment of the machine's ring says otherwise.
+    Assignment,
     Yanked,
     Halted,
     BelowFloor,
@@ -92,6 +98,9 @@ pub(super) enum InstallBar {
 
 impl RuleViolation {
     pub(super) fn rule(&self) -> RuleId {
-        discriminant(self)
+        match self {
+            Self::ForbiddenInstall(.., bar) | Self::ForbiddenRemoval(_, bar) => (discriminant(self), Some(*bar)),
+            _ => (discriminant(self), None),
+        }
     }
 }

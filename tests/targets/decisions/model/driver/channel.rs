@@ -1,5 +1,7 @@
 //! The commands of publishers and operators at the seed.
 
+use std::collections::BTreeSet;
+
 use updraft_engine::publish::policy::{Change, Setting, Settings};
 use updraft_protocol::release::Release;
 use updraft_protocol::rollout::{RolloutSchedule, percentile_of};
@@ -8,7 +10,7 @@ use updraft_simulation::virtual_network::peer_id;
 
 use super::{HistoryDriver, SEED, node_of, platform_of, policy_of, signed_channel, version_of};
 use crate::model::history::{
-    ChannelCommand, MINUTE_MS, MachineId, ReleaseCommand, ReleaseNumber, ReleaseSpec, RolloutPlan,
+    ChannelCommand, DeploymentRing, MINUTE_MS, MachineId, ReleaseCommand, ReleaseNumber, ReleaseSpec, RolloutPlan,
 };
 use crate::model::transcript::TranscriptEntry;
 
@@ -21,6 +23,7 @@ fn schedule_of(plan: RolloutPlan) -> RolloutSchedule {
 
 fn change_of(command: ChannelCommand, named: ReleaseNumber) -> Change {
     let (version, unchanged) = (version_of(named), Settings::default());
+    let selectors = |ring: DeploymentRing| [format!("ring={}", ring.label()).parse().expect("a selector")].into();
     match command {
         ChannelCommand::SetPlan(plan) => {
             Change::Set(Settings { plan: Some(Setting::To(schedule_of(plan))), ..unchanged })
@@ -29,6 +32,8 @@ fn change_of(command: ChannelCommand, named: ReleaseNumber) -> Change {
             let group = at_once.map(|at_once| format!("ring=shop:{at_once}").parse().expect("a group"));
             Change::Set(Settings { turns: Some(group.into_iter().collect()), ..unchanged })
         }
+        ChannelCommand::Assign(ring) => Change::Assign { to: selectors(ring), instead_of: BTreeSet::new() },
+        ChannelCommand::Unassign(ring) => Change::Unassign { from: selectors(ring) },
         ChannelCommand::Pause => Change::Pause { reason: None },
         ChannelCommand::Resume => Change::Resume { version: None },
         ChannelCommand::Rollback => Change::Back { to: None },
@@ -60,8 +65,11 @@ impl HistoryDriver {
         }
         self.log(TranscriptEntry::Command(command, named));
         let change = change_of(command, named);
-        let is_confirmed =
-            matches!(command, ChannelCommand::OnRelease(_, ReleaseCommand::RollbackTo { is_confirmed: true }));
+        let is_confirmed = matches!(
+            command,
+            ChannelCommand::Unassign(_)
+                | ChannelCommand::OnRelease(_, ReleaseCommand::RollbackTo { is_confirmed: true })
+        );
         let is_declined = !is_confirmed && self.network.needs_confirmation(&change);
         let is_signed = !is_declined && self.network.try_change_channel(&change).is_ok();
         if !is_signed {

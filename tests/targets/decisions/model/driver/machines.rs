@@ -22,7 +22,7 @@ const START_HOUR: u64 = 8;
 
 fn labels_of(ring: DeploymentRing) -> Labels {
     let label = |text: &str| text.parse().expect("a label");
-    [(label("ring"), label(if ring == DeploymentRing::Lab { "lab" } else { "shop" }))].into()
+    [(label("ring"), label(ring.label()))].into()
 }
 
 fn maintenance_windows() -> Vec<TimeWindow> {
@@ -36,7 +36,7 @@ impl HistoryDriver {
     pub(super) fn join(&mut self, spec: MachineSpec) {
         let machine = self.model.join(spec);
         let terms = Terms { member_for_s: spec.is_short_lived.then_some(MEMBERSHIP_S), ..terms("machines") };
-        let node = self.network.add_configured(&self.repository, &terms, |config| {
+        let node = self.network.add_configured(&self.repository, &terms, spec.needs_assignment, |config| {
             (config.platform, config.settings.labels) = (platform_of(spec.platform), labels_of(spec.ring));
             config.settings.maintenance.windows = if spec.has_windows { maintenance_windows() } else { Vec::new() };
         });
@@ -49,6 +49,16 @@ impl HistoryDriver {
     pub(super) fn act(&mut self, machine: MachineId, action: MachineAction) {
         let node = node_of(machine);
         if self.model.is_terminated(machine) || self.network.is_off(node) != (action == MachineAction::Start) {
+            return;
+        }
+        // A command needs the product. The simulated database also says which products were assigned.
+        let subscriptions = self.network.engine(node).subscriptions();
+        let is_impossible = match action {
+            MachineAction::Hold | MachineAction::Unhold | MachineAction::InstallNow => subscriptions.is_empty(),
+            MachineAction::Tamper(_) => subscriptions.iter().all(|subscription| subscription.is_assigned),
+            _ => false,
+        };
+        if is_impossible {
             return;
         }
         self.log(TranscriptEntry::Action(machine, action));

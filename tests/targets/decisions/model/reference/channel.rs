@@ -84,6 +84,7 @@ pub(super) struct ChannelState {
     pub(super) floor: Option<ReleaseNumber>,
     pub(super) plan: Option<RolloutPlan>,
     pub(super) turns: Option<usize>,
+    pub(super) assigned: BTreeSet<DeploymentRing>,
     pub(super) pause: Option<ChannelPause>,
     /// Total length of the pauses that have ended.
     paused_for_ms: u64,

@@ -41,6 +41,8 @@ impl ReferenceModel {
             _ if !is_signed => {}
             ChannelCommand::SetPlan(plan) => self.channel.plan = Some(plan),
             ChannelCommand::SetTurns(turns) => self.channel.turns = turns,
+            ChannelCommand::Assign(ring) => _ = self.channel.assigned.insert(ring),
+            ChannelCommand::Unassign(ring) => _ = self.channel.assigned.remove(&ring),
             ChannelCommand::Pause => {
                 let first_release = ReleaseNumber(self.releases.len());
                 self.channel.pause = Some(ChannelPause { since_ms: self.now_ms, first_release });
@@ -105,6 +107,8 @@ impl ReferenceModel {
         let (release, command) = match command {
             ChannelCommand::SetPlan(plan) => return Some(channel.plan != Some(plan)),
             ChannelCommand::SetTurns(turns) => return Some(channel.turns != turns),
+            ChannelCommand::Assign(ring) => return Some(!channel.assigned.contains(&ring)),
+            ChannelCommand::Unassign(ring) => return Some(channel.assigned.contains(&ring)),
             ChannelCommand::Pause => return Some(channel.pause.is_none()),
             ChannelCommand::Resume => return Some(channel.pause.is_some() || channel.is_halted(channel.newest())),
             ChannelCommand::Rollback => {

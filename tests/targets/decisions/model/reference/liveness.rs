@@ -19,26 +19,40 @@ impl ReferenceModel {
         Some(RuleViolation::StuckAttempt { machine: host.id, release: attempt.release })
     }
 
-    /// Checks that a machine has the newest release that it can have.
+    /// Checks that a machine has the newest release that it can have, or none if the product is not assigned.
     fn check_target(&self, host: &MachineModel) -> Option<RuleViolation> {
+        let (machine, runs) = (host.id, host.current);
         let view = MachineView { model: self, host, known: &self.channel, committed: host.committed };
-        let target = view.target().filter(|_| host.is_settled && host.attempt.is_none())?;
-        let connected_ms = host.reachable_since_ms? + CONNECT_DEADLINE_MS;
-        let mut since_ms = connected_ms.max(host.changed_ms).max(self.channel_changed_ms).max(host.disk_full_until_ms);
-        if view.takes_turns() {
-            since_ms = since_ms.max(self.turn_due_ms(view, target)?);
+        if !view.wants_product() {
+            let must_remove = runs.is_some() && !host.holds.everything && self.channel.pause.is_none();
+            let is_late = must_remove && self.is_overdue(view, runs?, false, false)?;
+            return is_late.then_some(RuleViolation::MissedRemoval { machine });
         }
-        // Each failed attempt at a newer release may end in a closed window.
-        let waits_for_window = host.spec.has_windows && !view.needs_release() && !view.is_urgent(target);
-        let window_ms = if waits_for_window { WINDOW_INTERVAL_MS } else { 0 };
-        let is_late = since_ms.max(host.attempted_ms).saturating_add(window_ms + INSTALL_DEADLINE_MS) <= self.now_ms;
-        is_late.then_some(RuleViolation::MissedRelease { machine: host.id, runs: host.current, target })
+        let target = view.target()?;
+        let is_late = self.is_overdue(view, target, view.needs_release(), view.is_urgent(target))?;
+        is_late.then_some(RuleViolation::MissedRelease { machine, runs, target })
+    }
+
+    /// Whether a machine has had time for a change that concerns `release`; `None` if it may wait for ever.
+    fn is_overdue(
+        &self,
+        view: MachineView<'_>,
+        release: ReleaseNumber,
+        is_rollback: bool,
+        is_urgent: bool,
+    ) -> Option<bool> {
+        let host = Some(view.host).filter(|host| host.is_settled && host.attempt.is_none())?;
+        let connected_ms = host.reachable_since_ms? + CONNECT_DEADLINE_MS;
+        let turn_ms = if view.takes_turns() { self.turn_due_ms(host.committed?.min(release), is_rollback)? } else { 0 };
+        let delays_ms = [turn_ms, self.channel_changed_ms, host.changed_ms, host.attempted_ms, host.disk_full_until_ms];
+        let since_ms = delays_ms.into_iter().fold(connected_ms, u64::max);
+        let window_ms = if host.spec.has_windows && !is_rollback && !is_urgent { WINDOW_INTERVAL_MS } else { 0 };
+        Some(since_ms.saturating_add(window_ms + INSTALL_DEADLINE_MS) <= self.now_ms)
     }
 
     /// The time by which a machine has had its turn; `None` if it may wait for ever. An update waits for an absent
-    /// machine that may hold a turn, and after a failure in the group. A rollback waits for neither.
-    fn turn_due_ms(&self, view: MachineView<'_>, target: ReleaseNumber) -> Option<u64> {
-        let first = view.committed.unwrap_or(target).min(target);
+    /// machine that may hold a turn, and after a failure of a release from `first` on. A rollback waits for neither.
+    fn turn_due_ms(&self, first: ReleaseNumber, is_rollback: bool) -> Option<u64> {
         let has_failed =
             self.releases[first.0..].iter().flat_map(|release| &release.results).any(|on| on.has_ever_failed);
         let all_connected = self.machines.iter().all(|other| other.is_connected(self.now_ms));
@@ -47,7 +61,7 @@ impl ReferenceModel {
             None => other.last_reachable_ms,
         };
         let last_ms = self.machines.iter().map(active_ms).max()?.max(self.channel_changed_ms);
-        (view.needs_release() || (all_connected && !has_failed)).then_some(last_ms + TIMER_DEADLINE_MS)
+        (is_rollback || (all_connected && !has_failed)).then_some(last_ms + TIMER_DEADLINE_MS)
     }
 
     /// Checks the views of a machine that is not installing against its disk.
@@ -96,7 +110,8 @@ impl ReferenceModel {
         let (channel, newest) = (&self.channel, self.channel.newest());
         let (release, offer) = (self.release(newest), channel.offers[&newest]);
         let is_willing = |host: &MachineModel| {
-            release.spec.health.works_on(host.id)
+            MachineView { model: self, host, known: channel, committed: host.committed }.wants_product()
+                && release.spec.health.works_on(host.id)
                 && release.percentile(host).is_some()
                 && !(host.is_terminated || host.holds.covers(newest) || release.on(host).has_ever_failed)
                 && (host.current <= Some(newest) || channel.rollback_target == Some(newest))

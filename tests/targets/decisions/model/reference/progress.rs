@@ -224,6 +224,7 @@ impl ReferenceModel {
             || (host.is_settled && !has_begun && (is_held || (is_ahead && !may_go_back)));
         // The first release waits for no machine that has joined after it.
         let is_expected = host.is_settled
+            && (!host.spec.needs_assignment || host.committed.is_some())
             && release.number.0 > 0
             && !self.has_elapsed(host.last_connected_ms, GONE_AFTER_MS - HOUR_MS)
             && !(is_ahead || host.holds.everything || !host.holds.releases.is_empty());

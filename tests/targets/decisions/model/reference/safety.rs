@@ -2,7 +2,7 @@
 
 use super::ReferenceModel;
 use super::channel::ChannelState;
-use super::machine::{MachineAttempt, MachineModel};
+use super::machine::{MachineAttempt, MachineHolds, MachineModel};
 use crate::model::history::{DeploymentRing, HOUR_MS, MachineId, ReleaseNumber, WINDOW_INTERVAL_MS};
 use crate::model::violation::{InstallBar, RuleViolation};
 
@@ -20,6 +20,20 @@ impl MachineView<'_> {
     /// in a pause.
     pub(super) fn needs_release(self) -> bool {
         self.committed.is_none_or(|committed| self.known.recalled.contains(&committed))
+    }
+
+    pub(super) fn wants_product(self) -> bool {
+        !self.host.spec.needs_assignment || self.known.assigned.contains(&self.host.spec.ring)
+    }
+
+    fn is_in_window(self) -> bool {
+        !self.host.spec.has_windows || self.model.now_ms % WINDOW_INTERVAL_MS < HOUR_MS
+    }
+
+    /// Whether the machine certainly needs its turn for a change.
+    fn needs_turn(self) -> bool {
+        let host = self.host;
+        self.takes_turns() && host.forced.is_none() && host.recovery.is_none() && !host.was_relabelled
     }
 
     pub(super) fn takes_turns(self) -> bool {
@@ -41,6 +55,7 @@ impl MachineView<'_> {
     fn release_bar(self, release: ReleaseNumber) -> Option<InstallBar> {
         let (known, holds) = (self.known, &self.host.holds);
         first_bar([
+            (!self.wants_product(), InstallBar::Assignment),
             (known.yanked.contains(&release), InstallBar::Yanked),
             (known.is_halted(release), InstallBar::Halted),
             (known.is_below_floor(release), InstallBar::BelowFloor),
@@ -81,8 +96,7 @@ impl MachineView<'_> {
     fn install_bar(self, release: ReleaseNumber) -> Option<InstallBar> {
         let bar_towards = |target: ReleaseNumber| {
             let is_forced = self.host.forced == Some(target);
-            let is_open = !self.host.spec.has_windows || self.model.now_ms % WINDOW_INTERVAL_MS < HOUR_MS;
-            let may_begin = is_open || is_forced || self.needs_release() || self.is_urgent(target);
+            let may_begin = self.is_in_window() || is_forced || self.needs_release() || self.is_urgent(target);
             let is_superseded =
                 self.host.forced.is_none() && self.host.recovery.is_none() && self.target() > Some(target);
             self.offer_bar(target)
@@ -135,7 +149,7 @@ impl ReferenceModel {
         let mut beliefs = host.recovery.iter().flatten();
         let is_believed =
             beliefs.any(|committed| MachineView { committed: *committed, ..view }.install_bar(release).is_none());
-        let has_turn = view.takes_turns() && host.forced.is_none() && host.recovery.is_none() && !host.was_relabelled;
+        let has_turn = view.needs_turn();
         let is_out_of_turn = has_turn && self.is_out_of_turn(view, head_version);
         let bar =
             view.install_bar(release).filter(|_| !is_believed).or(is_out_of_turn.then_some(InstallBar::OutOfTurn));
@@ -201,6 +215,29 @@ impl ReferenceModel {
         if passed {
             (host.committed, host.recovery) = (Some(release), None);
             host.note_change(self.now_ms);
+        }
+    }
+
+    /// Checks and adopts the removal of the product. One that runs is removed as carefully as it is updated.
+    pub(in crate::model) fn removed(&mut self, machine: MachineId, head_version: u64) {
+        let (known, host) = (self.known_channel(head_version), &self.machines[machine.0]);
+        let (view, runs) =
+            (MachineView { model: self, host, known: &known, committed: host.committed }, host.committed.is_some());
+        let needs_turn = view.needs_turn() && host.attempt.is_none();
+        let bar = first_bar([
+            (view.wants_product(), InstallBar::Assignment),
+            (runs && host.holds.everything, InstallBar::Held),
+            (runs && known.pause.is_some(), InstallBar::Paused),
+            (runs && !view.is_in_window(), InstallBar::OutsideWindow),
+            (needs_turn && self.is_out_of_turn(view, head_version), InstallBar::OutOfTurn),
+        ]);
+        self.report(bar.map(|bar| RuleViolation::ForbiddenRemoval(machine, bar)));
+        let host = &mut self.machines[machine.0];
+        (host.current, host.committed, host.attempt, host.holds) = (None, None, None, MachineHolds::default());
+        host.attempted_ms = self.now_ms;
+        host.note_change(self.now_ms);
+        for release in &mut self.releases {
+            release.results[machine.0].forget();
         }
     }
 
