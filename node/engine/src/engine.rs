@@ -91,7 +91,7 @@ pub struct EngineConfig {
     /// Seed of the random number generator that makes every random choice.
     pub random_seed: u64,
     /// Longest time that a starting seed waits for newer metadata from its known peers. It signs nothing meanwhile. 0
-    /// disables the wait.
+    /// disables the wait, and also a peer's wait for fresh metadata before an install.
     pub adopt_wait_ms: u64,
     /// Base URLs of HTTP servers that have the repository.
     pub web_seeds: Vec<String>,

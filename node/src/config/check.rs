@@ -87,7 +87,6 @@ pub(super) fn no_effect_warnings(config: &NodeConfig, is_set: &dyn Fn(&str) -> b
         ),
         ("public_url", config.http.is_none(), "`http` is off"),
         ("gone_after", !is_seed, "only a seed lists machines"),
-        ("adopt_wait_seconds", !is_seed, "only a seed waits before it signs"),
         ("bucket", !is_seed, "only a seed publishes into one"),
         ("take_over_after", !is_seed, "only a seed takes over from another"),
         ("egress_budget", !is_seed, "only a seed counts the copies that it sends"),

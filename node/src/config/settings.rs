@@ -98,7 +98,8 @@ pub(crate) struct ConfigLayer {
     /// [default: off]
     #[arg(long, value_name = "SIZE|off")]
     pub cache_limit: Option<SizeLimit>,
-    /// Seconds that a starting seed waits before it signs, so that it can adopt newer metadata from known peers.
+    /// Seconds that a starting seed waits before it signs, so that it can adopt newer metadata from known peers. On a
+    /// peer, 0 turns off the wait for fresh metadata before an install.
     #[arg(skip)]
     pub adopt_wait_seconds: Option<u32>,
     /// High availability: a seed also publishes into this bucket, such as `s3://updates?region=eu-central-1`, so that a

@@ -207,6 +207,10 @@ impl CrashRig {
             publish(&mut rig, version);
             rig.restore(CrashScenario::Rollback);
             rig.advance_to(scenario);
+            if version == LOOPING {
+                // The peer would otherwise fall back on it when the next release fails.
+                seed.run(["channel", "yank", "app", LOOPING]).succeeded();
+            }
         }
         // From here on the peer is offline: the newest release would replace the one that it is about to install.
         seed.terminate();

@@ -156,7 +156,7 @@ impl CrashScenario {
         // All three trees stay until they are to be collected.
         let kept = if self == Self::Collect { 2 } else { 4 };
         let subscription = format!(
-            "keep_releases = {kept}\n[[subscriptions]]\nproduct = \"app\"\ndirectory = \"{}\"\nshared = {shared:?}\n",
+            "adopt_wait_seconds = 0\nkeep_releases = {kept}\n[[subscriptions]]\nproduct = \"app\"\ndirectory = \"{}\"\nshared = {shared:?}\n",
             directory.display()
         );
         if !self.has_activation() {

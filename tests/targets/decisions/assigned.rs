@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use updraft_engine::fleet::machine_status::{MachinePresence, machine_status};
+use updraft_engine::install::plan::GateName;
 use updraft_engine::io::{EventKind, Now, OperatorCommand};
 use updraft_protocol::meta::MetaFile;
 use updraft_protocol::names::{Channel, Product};
@@ -203,7 +205,11 @@ fn a_removal_waits_for_a_hold_and_reports_it() {
     hold_editor(&mut fleet);
     fleet.assign("editor", "stable", "1.0.0", &[], &[]);
     assert!(!fleet.network.run_until(SOON_MS, |network| installed(network, 1).is_empty()));
-    assert_eq!(reported_gates(&fleet), ["editor hold"]);
+    let (record, followed) =
+        (&fleet.network.engine(0).fleet()[fleet.network.id(1)], (product("editor"), Channel::stable()));
+    let policy = offering("1.0.0".parse().expect("a version"));
+    let shown = machine_status(record, &followed, Some(&policy), MachinePresence::Connected, fleet.network.wall());
+    assert_eq!(shown.gate, Some(GateName::Hold), "although it runs the newest release");
     fleet.network.command(1, OperatorCommand::Unhold { product: product("editor"), version: None });
     fleet.until_installed(1, &[]);
 }

@@ -84,8 +84,6 @@ impl PatchingNode {
             found.artifacts.extend(held);
             found.subscriptions.push((subscription(Some(DIRECTORY)), recovered));
         });
-        // The wait for fresh metadata after a start is over.
-        let now = Now { wall: now.wall.plus_seconds(5), mono_ms: 5_000 };
         let mut node = Self { new, patch, engine, now, effects };
         let address = "/ip4/192.0.2.1/tcp/1".to_owned();
         let (peer, member) = (neighbour(), member());

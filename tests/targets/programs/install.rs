@@ -61,6 +61,16 @@ impl InstallFixture {
         self.seed.publish(&tree, version, &[]);
     }
 
+    /// Waits for a status of the peer, and ends each halt of 1.1.0 meanwhile: a failure on the only machine halts it.
+    fn resume_until(&self, peer: &NodeProcess, what: &str, is_done: impl Fn(&StatusView) -> bool) {
+        peer.until(what, |status| {
+            if gate(status, "halt").is_some() {
+                self.seed.run(["channel", "resume", "app", "1.1.0"]);
+            }
+            is_done(status)
+        });
+    }
+
     /// The version that runs.
     fn running_version(&self) -> String {
         fs::read_to_string(self.install_dir().join("current/version")).expect("current resolves")
@@ -142,6 +152,9 @@ fn a_release_that_fails_its_health_check_is_rolled_back() {
     let events = peer.run(["events", "--json"]).succeeded().stdout;
     assert!(events.contains("all is lost"), "what the check said is in the events: {events}");
 
+    peer.until("the halt", |status| gate(status, "halt").is_some());
+    peer.run(["install", "app"]).failed(BLOCKED_BY_POLICY, "halted");
+    site.resume_until(&peer, "the end of the halt", |status| gate(status, "halt").is_none());
     peer.run(["install", "app"]).failed(ROLLED_BACK, "rolled back from 1.1.0 to 1.0.0");
     assert_eq!(site.running_version(), "1.0.0");
     site.publish("1.2.0", GOOD);

@@ -7,7 +7,6 @@ use std::time::Duration;
 use updraft::control::channels::{ChannelChangeView, ChannelRequest, ChannelRow, ChannelsView};
 use updraft::control::fleet::{FleetRequest, FleetView, MachineState};
 use updraft::control::messages::{ApiRequest, ErrorBody};
-use updraft::control::views::StatusView;
 use updraft::engine::install::plan::GateName;
 use updraft::engine::io::{ActivationSettings, HealthPolicy, HealthProbe};
 use updraft::engine::publish::policy::{Change, Setting, Settings};

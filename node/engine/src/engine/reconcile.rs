@@ -132,11 +132,14 @@ impl Engine {
     /// The monotonic time until which installs wait for fresh metadata, after a start or a suspend. A release may have
     /// been yanked meanwhile.
     fn metadata_deadline_ms(&mut self, now: Now) -> Option<u64> {
-        if now.has_slept(self.last_tick) && !self.config.is_seed {
+        if self.config.is_seed || self.config.adopt_wait_ms == 0 {
+            return None;
+        }
+        if now.has_slept(self.last_tick) {
             // The next tick notices the suspend.
             return Some(now.mono_ms + METADATA_TIMEOUT_MS);
         }
-        if self.config.is_seed || self.is_synced {
+        if self.is_synced {
             return None;
         }
         let (claims, own) = (self.peers.claimed_versions(self.woke_ms), self.versions());

@@ -10,7 +10,7 @@ use updraft_protocol::rollout::{ChannelPolicy, Offer, StageTarget};
 use updraft_protocol::time::UtcTime;
 
 use super::tally::result_of;
-use crate::install::plan::{GateName, OpenedBy};
+use crate::install::plan::{GateName, OpenedBy, REMOVAL_PREFIX};
 use crate::io::NodeRecord;
 
 /// The value that a node reports in place of a gate name while all gates are open and the release is downloading.
@@ -142,6 +142,9 @@ pub fn machine_status<'a>(
     }
     let has_begun =
         record.and_then(|record| record.last.as_ref()).is_some_and(|last| last.outcome == InstallOutcome::Began);
+    if let Some(removal) = node.closed_gate(followed).filter(|closed| closed.reason.starts_with(REMOVAL_PREFIX)) {
+        return MachineStatus::from_gate(removal, true);
+    }
     if runs.is_some() && runs == target.map(|offer| &offer.version) {
         return MachineStatus::new(MachineState::Current, "");
     }

@@ -4,6 +4,7 @@
 //! The order makes the journal a write-ahead log: a step's line is on disk before the step begins. A line that cannot
 //! be written is kept and retried, and no step runs until it is written.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -23,7 +24,7 @@ use crate::config::SubscriptionConfig;
 use crate::engine::install::Shared;
 use crate::engine::io::{
     Activation, FailureCause, HealthProbe, HoldChange, HookContext, Input, InstallEffect, InstallResponse,
-    JournalEntry, PatchStep, StartMethod, StepFailure, TreeInspection,
+    JournalEntry, PatchStep, ProgramFault, StartMethod, StepFailure, TreeInspection,
 };
 use crate::installer::{self, InstallDir, InstallError};
 use crate::platform::command::CommandOutcome;
@@ -124,6 +125,7 @@ impl InstallWorkers {
             replaced: self.replaced.clone(),
             unpacking: self.unpacking.clone(),
             tasks: Handle::current(),
+            program_fault: RefCell::default(),
         };
         spawn_blocking(move || worker.run(queue));
         self.workers
@@ -169,6 +171,8 @@ struct InstallWorker {
     /// The async runtime that waits for operator-defined commands, such as health checks. Those commands are slow, and
     /// the worker thread has other work.
     tasks: Handle,
+    /// The result of the last check of the program. A fault is logged once.
+    program_fault: RefCell<Option<ProgramFault>>,
 }
 
 impl InstallWorker {
@@ -314,7 +318,9 @@ impl InstallWorker {
             }
             InstallEffect::Inspect { release_dir, settings } => {
                 let mut found = self.install_dir.inspect(&release_dir, false);
-                found.disk = Some(disk_state::read(&self.storage.state, Path::new(&self.directory), &settings));
+                let disk = disk_state::read(&self.storage.state, Path::new(&self.directory), &settings);
+                self.log_program_fault(disk.program.as_ref());
+                found.disk = Some(disk);
                 self.respond(InstallResponse::Inspected { release_dir, found });
             }
             InstallEffect::Discard { transaction } => self.discard(&transaction),
@@ -330,6 +336,17 @@ impl InstallWorker {
                 }
                 *lock(&self.gc_error) = error;
             }
+        }
+    }
+
+    fn log_program_fault(&self, fault: Option<&ProgramFault>) {
+        let (before, directory) = (self.program_fault.replace(fault.cloned()), &self.directory);
+        match fault.filter(|_| before.as_ref() != fault) {
+            Some(ProgramFault::Ended) => tracing::warn!(%directory, "the program that `activate` started has ended"),
+            Some(ProgramFault::Outdated { tree, pid }) => {
+                tracing::warn!(%directory, pid, "a process still runs {tree} and may be what answers the health check");
+            }
+            None => {}
         }
     }
 

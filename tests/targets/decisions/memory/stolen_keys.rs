@@ -43,7 +43,9 @@ prop_compose! {
     ) -> ChannelPolicy {
         let stages = format!("{}@now", percent.unwrap_or(100));
         let mut offers = version.map(|version| offering_in_stages(version, &stages, at(-10)).offers).unwrap_or_default();
-        offers.iter_mut().for_each(|offer| offer.allows_downgrade = allows_downgrade);
+        for offer in &mut offers {
+            offer.allows_downgrade = allows_downgrade;
+        }
         let pause = paused.then(|| ChannelPause { since: at(-5), reason: None });
         ChannelPolicy { offers, pause, yanked, max_head_age_s, ..ChannelPolicy::default() }
     }

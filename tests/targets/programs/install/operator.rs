@@ -29,10 +29,10 @@ fn an_operator_ends_a_probation_and_only_a_hold_keeps_the_release_away() {
     assert!(!kinds(&peer).contains(&"install_failed".to_owned()), "{:?}", kinds(&peer));
     peer.run(["unhold", "app", "--version", "1.1.0"]).succeeded();
 
-    peer.until("probation, once nobody holds it", on_probation);
+    site.resume_until(&peer, "probation, once nobody holds it", on_probation);
     peer.run(["rollback", "app", "--yes", "--no-hold"]).succeeded();
     fs::remove_file(site.pause()).expect("our own file");
-    peer.until("1.1.0, which nobody held", |status| has_installed(status, "1.1.0"));
+    site.resume_until(&peer, "1.1.0, which nobody held", |status| has_installed(status, "1.1.0"));
     until("both in the history", || {
         (kinds(&peer).iter().filter(|kind| *kind == "rolled_back").count() == 2).then_some(())
     });
@@ -57,7 +57,7 @@ fn an_operator_rolls_back_holds_and_lifts() {
     assert!(gate(&status, "hold").expect("closed").reason.contains("1.2.0 is held"), "{status:#?}");
 
     let held = peer.json(["hold", "app", "--reason", "fair week"]);
-    assert_eq!(held["held"].as_array().map(Vec::len), Some(2), "{held}");
+    assert_eq!(held["held"].as_array().map(Vec::len), Some(3), "1.1.0, 1.2.0 and every update: {held}");
     peer.run(["hold", "app", "--reason", "fair week"]).failed(NOTHING_TO_DO, "held already");
     peer.run(["hold", "other"]).failed(ERROR, "other");
     site.publish("1.3.0", GOOD);
