@@ -68,3 +68,24 @@ fn install_now_does_not_apply_to_a_release_that_is_published_while_it_runs() {
     let publish = HistoryStep::Publish(ReleaseSpec { rollout: Some(RolloutPlan::LAB_FIRST), ..ReleaseSpec::PLAIN });
     check(&[MachineSpec::PLAIN], &[YANK, SHORT_WAIT, HistoryStep::Machine(0, MachineAction::InstallNow), publish]);
 }
+
+// CI's seeds seldom reach the histories below.
+
+#[test]
+fn a_rollback_does_not_wait_for_a_machine_that_was_terminated_in_its_turn() {
+    let turns = HistoryStep::Channel(ChannelCommand::SetTurns(Some(1)));
+    let (hold, unhold) = (HistoryStep::Machine(0, MachineAction::Hold), HistoryStep::Machine(0, MachineAction::Unhold));
+    let (terminate, rollback) =
+        (HistoryStep::Machine(0, MachineAction::Terminate), HistoryStep::Channel(ChannelCommand::Rollback));
+    check(&[MachineSpec::PLAIN; 2], &[turns, hold, PUBLISH, LONG_WAIT, unhold, SHORT_WAIT, terminate, rollback]);
+}
+
+#[test]
+fn a_first_release_that_is_yanked_on_probation_stays_in_the_views() {
+    check(&[MachineSpec::PLAIN], &[HistoryStep::Join(MachineSpec::PLAIN), SHORT_WAIT, YANK, LONG_WAIT]);
+}
+
+#[test]
+fn a_machine_does_not_roll_back_to_a_yanked_release() {
+    check(&[MachineSpec::PLAIN], &[YANK, PUBLISH, LONG_WAIT, HistoryStep::Machine(0, MachineAction::Rollback)]);
+}
