@@ -162,7 +162,7 @@ fn changes_a_rollout(browser: &mut Browser) {
         ("Pause", "Pause: app stable?", "too slow", "too slow"),
         ("Resume", "The stages continue where they were paused", "", "A release of app has failed"),
         ("Open stage 3 now", "The next stage of 1.1.0 opens now", "", "stage 3 of 3 is open"),
-        ("Roll back to 1.0.0", "This affects 4,316 machines", "", "Machines roll back to app 1.0.0"),
+        ("Roll back to 1.0.0", "This affects 4,416 machines", "", "Machines roll back to app 1.0.0"),
     ] {
         let buttons = "[...document.querySelectorAll('[data-change]')]";
         let found = format!("{buttons}.filter((button) => button.textContent === '{button}').slice(0, 1)");
