@@ -348,8 +348,11 @@ impl Runtime {
             Effect::RenewIdentity => self.renew_identity(),
             Effect::DuplicateSeed { alarm, head } => self.suspect_second_seed(alarm, head).await,
             Effect::Event(event) => {
-                if event.kind == EventKind::FetchComplete {
-                    self.event_loop.fetched.notify_waiters();
+                match event.kind {
+                    EventKind::FetchComplete => self.event_loop.fetched.notify_waiters(),
+                    // Not at the start: restored metadata may lack the assignment.
+                    EventKind::CatalogUpdated | EventKind::PeerConnected => self.find_forgotten_products(),
+                    _ => {}
                 }
                 self.emit(event).await;
             }

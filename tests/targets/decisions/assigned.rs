@@ -10,11 +10,11 @@ use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::node_status::Labels;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::release::Release;
-use updraft_protocol::rollout::ChannelPolicy;
+use updraft_protocol::rollout::{ChannelPause, ChannelPolicy};
 use updraft_protocol::time::UtcTime;
 use updraft_simulation::disk::config;
 use updraft_simulation::repository::{TestRepository, offering, release};
-use updraft_simulation::virtual_network::VirtualNetwork;
+use updraft_simulation::virtual_network::{InstallBackup, VirtualNetwork};
 
 /// Virtual time within which a fleet has applied a change.
 const SOON_MS: u64 = 60_000;
@@ -50,8 +50,12 @@ impl AssignedFleet {
     }
 
     fn publish(&mut self, name: &str, version: &str) {
+        self.publish_on(name, version, &["stable", "beta"]);
+    }
+
+    fn publish_on(&mut self, name: &str, version: &str, channels: &[&str]) {
         let (release, manifest) = release(name, version, format!("{name} {version}").as_bytes());
-        let channels = [Channel::stable(), "beta".parse().expect("a name")].into();
+        let channels = channels.iter().map(|channel| channel.parse().expect("a name")).collect();
         self.repository.add(&Release { channels, ..release.clone() }, self.network.wall());
         self.repository.sign(self.network.wall());
         self.repository.files.insert(MetaFile::Manifest { sha256: release.manifest.sha256 }, manifest.encode());
@@ -215,6 +219,21 @@ fn a_removal_waits_for_a_hold_and_reports_it() {
 }
 
 #[test]
+fn the_removal_of_a_release_that_was_found_in_place_waits_for_the_end_of_a_pause() {
+    let mut fleet = before_a_rename();
+    let pause = Some(ChannelPause { since: fleet.network.wall(), reason: None });
+    let unassigned = ChannelPolicy { pause, ..offering("1.0.0".parse().expect("a version")) };
+    fleet.put_channel("editor", "stable", unassigned.encode());
+    assert!(!fleet.network.run_until(SOON_MS, |network| installed(network, 1).is_empty()));
+    fleet.network.power_off(1);
+    fleet.network.restore_database(1, &InstallBackup::default());
+    fleet.network.power_on(1);
+    assert!(!fleet.network.run_until(SOON_MS, |network| network.emitted(1, EventKind::Removed)));
+    fleet.assign("editor", "stable", "1.0.0", &[], &[]);
+    fleet.until_installed(1, &[]);
+}
+
+#[test]
 fn a_channel_switch_may_lower_the_version_even_after_a_restart_but_only_once() {
     let mut fleet = AssignedFleet::new(&["ring=shop"]);
     for version in ["0.9.0", "1.0.0", "1.1.0"] {
@@ -235,6 +254,29 @@ fn a_channel_switch_may_lower_the_version_even_after_a_restart_but_only_once() {
     fleet.network.kill(1);
     fleet.assign("editor", "beta", "0.9.0", &["ring=shop"], &[]);
     assert!(!fleet.network.run_until(SOON_MS, |network| !installed(network, 1).contains("editor 1.0.0")));
+}
+
+#[test]
+fn a_channel_switch_survives_a_database_that_does_not_know_the_release() {
+    let mut fleet = AssignedFleet::new(&["ring=shop"]);
+    fleet.publish_on("editor", "1.0.0", &["stable"]);
+    fleet.publish_on("editor", "1.1.0", &["beta"]);
+    fleet.assign("editor", "stable", "1.0.0", &["all"], &[]);
+    fleet.until_installed(1, &["editor 1.0.0"]);
+    let backup = fleet.network.back_up(1);
+    fleet.assign("editor", "beta", "1.1.0", &["ring=shop"], &[]);
+    fleet.until_installed(1, &["editor 1.1.0"]);
+
+    hold_editor(&mut fleet);
+    fleet.assign("editor", "beta", "1.1.0", &[], &[]);
+    let has_switched =
+        |network: &VirtualNetwork| network.engine(1).subscriptions()[0].spec.channel == Channel::stable();
+    assert!(fleet.network.run_until(SOON_MS, has_switched));
+    fleet.network.power_off(1);
+    fleet.network.restore_database(1, &backup);
+    fleet.network.power_on(1);
+    fleet.until_installed(1, &["editor 1.1.0"]);
+    fleet.until_installed(1, &["editor 1.0.0"]);
 }
 
 #[test]

@@ -65,6 +65,29 @@ fn a_machine_installs_what_is_assigned_to_its_label_and_keeps_what_was_written_w
 }
 
 #[test]
+fn a_product_that_the_database_has_forgotten_is_removed_but_not_a_copy_of_it() {
+    let scratch = tempfile::tempdir().expect("a temporary directory");
+    let seed = seed_with(scratch.path(), &["app"]);
+    seed.run(["assign", "app", "--all"]).succeeded();
+    let apps = scratch.path().join("apps");
+    let start = |name: &str| {
+        let data_dir = scratch.path().join(name);
+        write(&data_dir.join("updraft.toml"), format!("[assigned]\ndirectory = \"{}/{{product}}\"\n", apps.display()));
+        NodeProcess::start(PROGRAM, &data_dir, ["peer", "--join", &seed.ticket(&[])])
+    };
+    let mut peer = start("lost");
+    peer.until("1.0.0", |status| has_installed(status, "1.0.0"));
+    peer.kill();
+    let copied = std::process::Command::new("cp").arg("-a").args([apps.join("app"), apps.join("backup")]).status();
+    assert!(copied.expect("cp runs").success());
+    seed.run(["unassign", "app", "--all"]).succeeded();
+
+    let _peer = start("new");
+    until("the removal", || (!apps.join("app/current").exists()).then_some(()));
+    assert!(apps.join("backup/current/program").exists());
+}
+
+#[test]
 fn the_seed_sees_why_a_machine_does_not_take_what_is_assigned_to_it() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let seed = seed_with(scratch.path(), &["app", "tool", "updraft"]);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use semver::Version;
+use updraft_protocol::digest::Digest;
 use updraft_protocol::names::Platform;
 use updraft_protocol::node_status::Labels;
 use updraft_protocol::release::Release;
@@ -86,8 +87,8 @@ impl Subscription {
     pub(crate) fn next_plan(&mut self, context: &PlanContext<'_>, is_installed_stored: bool) -> Plan {
         self.start_quarantine_timers(context.now.wall);
         if let Some(view) = context.view {
-            self.identify_adopted(view, context.platform);
             self.track_source_channel(view);
+            self.identify_adopted(view, context.platform);
         }
         loop {
             let input = PlanInput { is_installed_stored, ..self.plan_input(context) };
@@ -100,18 +101,25 @@ impl Subscription {
     }
 
     /// Ends a channel switch once the new channel has offered the installed release. From then on, a halt or a yank of
-    /// that release moves nothing.
+    /// that release moves nothing. The journal does not know an adopted release, so the signed metadata names its
+    /// channel.
     fn track_source_channel(&mut self, view: &CatalogView) {
         let spec = &self.spec;
-        if !self.is_assigned || self.source_channel.as_ref() == Some(&spec.channel) {
+        let adopted = self.running().filter(|tree| tree.artifact == Digest::ZERO || self.unproven.is_some());
+        if !self.is_assigned || self.source_channel.as_ref() == Some(&spec.channel) && adopted.is_none() {
             return;
         }
         let Ok(Some(policy)) = view.policy(&spec.product, &spec.channel) else { return };
         let is_known = |InstalledRelease { version, .. }: &InstalledRelease| {
             policy.offer(version).is_some() || policy.past.contains_key(version) || policy.yanked.contains(version)
         };
-        if self.source_channel.is_none() || self.installed.as_ref().is_none_or(is_known) {
-            self.source_channel = Some(spec.channel.clone());
+        let foreign = adopted
+            .and_then(|tree| view.releases_of(&spec.product).iter().find(|release| release.id.version == tree.version))
+            .filter(|release| !release.channels.contains(&spec.channel));
+        let has_ended = self.source_channel.is_none() || self.installed.as_ref().is_none_or(is_known);
+        let source = foreign.map_or(has_ended.then_some(&spec.channel), |release| release.channels.first());
+        if source.is_some() && source != self.source_channel.as_ref() {
+            self.source_channel = source.cloned();
             self.amend_journal(|_| {});
         }
     }

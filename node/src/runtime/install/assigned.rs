@@ -4,9 +4,11 @@ use std::path::PathBuf;
 
 use updraft_protocol::names::{Channel, Product};
 
-use crate::config::{NodeConfig, SubscriptionConfig};
+use crate::config::{NodeConfig, NodeRole, SubscriptionConfig};
 use crate::control::views::SubscriptionView;
-use crate::engine::install::{Builds, Recovered, SubscriptionSpec};
+use crate::engine::install::{Builds, Recovered, SubscriptionSpec, release_dir};
+use crate::engine::publish::policy::ITSELF;
+use crate::installer::InstallDir;
 use crate::runtime::Runtime;
 use crate::runtime::startup::open::{NodeStorage, warn_on_error};
 use crate::runtime::startup::restore::{KnownDirectories, faulty_view, recover, spec_of};
@@ -71,6 +73,35 @@ impl Runtime {
                 let now = runtime.now();
                 let effects = runtime.engine.on_subscribed(&product, found, now);
                 runtime.apply_effects(effects).await;
+            })
+        });
+    }
+
+    /// Subscribes to assigned products that are on the disk, and that a lost or restored database does not know. The
+    /// engine then keeps, replaces or removes them like any other. Only a signed release of the directory's own product
+    /// counts, so that somebody's copy of a directory is never removed.
+    pub(crate) fn find_forgotten_products(&self) {
+        let takes_products = self.config.assigned.is_some() && self.config.role != NodeRole::Seed;
+        let Some(view) = self.engine.catalog().filter(|_| takes_products).cloned() else { return };
+        let config = self.config.clone();
+        let read = move |storage: &NodeStorage| -> Vec<(Product, Channel)> {
+            let Ok(known) = storage.state.install_directories() else { return Vec::new() };
+            let find = |product: &Product| {
+                let directory = config.assigned_subscription(product, &Channel::stable()).ok()?.directory?;
+                let is_known = known.iter().any(|(other, installed)| *other == directory || installed == product);
+                let tree = InstallDir::new(&directory).current().filter(|_| !is_known)?;
+                let release = view.releases_of(product).iter().find(|release| release_dir(release) == tree)?;
+                Some((product.clone(), release.channels.first()?.clone()))
+            };
+            view.products().into_iter().filter(|product| product.as_str() != ITSELF).filter_map(find).collect()
+        };
+        self.read_then(read, |runtime, found: Vec<(Product, Channel)>| {
+            Box::pin(async move {
+                for (product, channel) in found {
+                    if runtime.engine.subscriptions().iter().all(|other| other.spec.product != product) {
+                        runtime.follow(product, channel);
+                    }
+                }
             })
         });
     }

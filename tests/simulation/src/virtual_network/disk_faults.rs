@@ -27,7 +27,7 @@ impl VirtualNetwork {
     pub fn restore_database(&mut self, index: usize, backup: &InstallBackup) {
         for (directory, install) in &mut self.nodes[index].stored.installs {
             let rows = backup.0.get(directory).cloned().unwrap_or_default();
-            *install = Recovered { disk: install.disk.clone(), ..rows };
+            *install = Recovered { disk: install.disk.clone(), is_assigned: install.is_assigned, ..rows };
         }
     }
 

@@ -11,7 +11,7 @@ use updraft_engine::publish::push_rule::check_version;
 use updraft_engine::publish::retire::retirable;
 use updraft_protocol::names::{Channel, Product, ReleaseId};
 use updraft_protocol::release::Release;
-use updraft_protocol::rollout::{ChannelPolicy, HaltThreshold, MachineSelector};
+use updraft_protocol::rollout::{ChannelPolicy, HaltThreshold, MachineSelector, PastOffer};
 
 use super::*;
 
@@ -95,6 +95,15 @@ fn a_retired_version_that_a_late_job_could_publish_stays_yanked() {
     let pause = Change::Pause { reason: None };
     let done = changed(ChannelPolicy { yanked, ..pointing_to("1.2.0") }, &pause).expect("granted");
     assert_eq!(done.policy.yanked, BTreeSet::from([version("1.2.5")]));
+}
+
+#[test]
+fn a_retired_version_stays_recalled_for_machines_that_were_off() {
+    let recalled = BTreeSet::from([version("1.1.4"), version("1.1.5")]);
+    let past = [(version("1.1.5"), PastOffer::Good)].into();
+    let policy = ChannelPolicy { yanked: recalled.clone(), recalled, past, ..pointing_to("1.2.0") };
+    let done = changed(policy, &Change::Pause { reason: None }).expect("granted");
+    assert_eq!(done.policy.recalled, BTreeSet::from([version("1.1.5")]), "the channel's past bounds the set");
 }
 
 #[test]

@@ -228,7 +228,7 @@ impl Engine {
             successors.clone().any(|Succession { new, .. }| wanted.contains_key(new) && self.is_installed(new));
         // An unassigned product keeps running until its successor works, unless this machine refuses the successor.
         let is_refused = |new: &Product| self.assigned.pending.get(new).is_some_and(|pending| pending.reason.is_some());
-        let awaits_successor = old.installed.is_some()
+        let awaits_successor = old.running().is_some()
             && successors.clone().any(|Succession { new, .. }| wanted.contains_key(new) && !is_refused(new));
         if is_replaced || !wanted.contains_key(&old.spec.product) && !awaits_successor {
             return Assignment::Unassigned;

@@ -45,7 +45,9 @@ impl Planner<'_> {
         };
         let avoids_disturbance = matches!(name, GateName::Window | GateName::Consent | GateName::Turn);
         let is_removal = candidate.cause == InstallCause::Remove;
-        let is_down = input.installed.is_none() || input.situation == LocalSituation::Stopped;
+        // A release that was found in place runs, although it does not count as installed yet.
+        let is_adopted = matches!(input.situation, LocalSituation::Probation(InstallCause::Adoption, _));
+        let is_down = input.installed.is_none() && !is_adopted || input.situation == LocalSituation::Stopped;
         if is_skipped {
             Some(GateReason::Skipped(candidate.cause))
         } else if is_removal && is_down && (avoids_disturbance || matches!(name, GateName::Pause | GateName::Hold))

@@ -119,13 +119,15 @@ pub(crate) fn trim(
     let obsolete: BTreeSet<Version> = older.filter(is_obsolete).map(|offer| offer.version.clone()).collect();
     drop_offers(policy, now, |offer| obsolete.contains(&offer.version));
 
-    // Nobody can install a retired version. One above the newest offer stays yanked: a late job could publish it again.
-    let (listed, newest) = (view.listed_versions(product), policy.newest_version().cloned());
-    policy.yanked.retain(|version| listed.contains(version) || Some(version) > newest.as_ref());
-    policy.recalled.retain(|version| policy.yanked.contains(version));
     while policy.past.len() > MAX_PAST_OFFERS {
         policy.past.pop_first();
     }
+    // Nobody can install a retired version. One above the newest offer stays yanked: a late job could publish it again.
+    // A recall stays as long as the channel remembers the offer: a machine that was off may still run that release.
+    let (listed, newest) = (view.listed_versions(product), policy.newest_version().cloned());
+    let is_recalled = |version: &Version| policy.recalled.contains(version) && policy.past.contains_key(version);
+    policy.yanked.retain(|version| listed.contains(version) || Some(version) > newest.as_ref() || is_recalled(version));
+    policy.recalled.retain(|version| policy.yanked.contains(version));
     let mut unyanked = Vec::new();
     // The change may be an emergency, so it must fit.
     while matches!(policy.validate(), Err(PolicyError::TooLarge { .. })) || policy.offers.len() > MAX_OFFERS {
