@@ -9,7 +9,7 @@ use updraft::control::channels::ChannelRequest;
 use updraft::control::messages::ApiRequest;
 use updraft::control::traffic::{LifetimeView, ReleaseTraffic, TrafficTotals};
 use updraft::engine::io::NodeRecord;
-use updraft::engine::publish::policy::{Change, Setting, Settings};
+use updraft::engine::publish::policy::{ChannelChange, ChannelSettings, SettingUpdate};
 use updraft_protocol::digest::Digest;
 use updraft_protocol::members::DEFAULT_TICKET;
 use updraft_protocol::names::Channel;
@@ -43,12 +43,12 @@ pub async fn start(machines: u32) -> (Cluster, PathBuf) {
     }
     let at = |hours: i64| now().plus_seconds(hours * HOUR_S);
     let stages = format!("10@{},50@{},100@{}", at(-7), at(-5), at(24));
-    let settings = Settings {
+    let settings = ChannelSettings {
         rollout: Some(stages.parse().expect("a schedule")),
-        halt_percent: Some(Setting::To(20)),
-        ..Settings::default()
+        halt_percent: Some(SettingUpdate::To(20)),
+        ..ChannelSettings::default()
     };
-    let (product, channel, change) = (product(), Channel::stable(), Change::Set(settings));
+    let (product, channel, change) = (product(), Channel::stable(), ChannelChange::Set(settings));
     let change = ChannelRequest { product, channel, change, dry_run: false };
     call::<Value>(cluster.seed(), ApiRequest::ChangeChannel(Box::new(change))).await.expect("the channel changes");
 

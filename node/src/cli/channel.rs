@@ -15,7 +15,7 @@ use crate::control::channels::{ChannelChangeView, ChannelRequest, ChannelsView};
 use crate::control::fleet::parse_variant;
 use crate::control::messages::ApiRequest;
 use crate::engine::fleet::rollout_summary::RolloutSummary;
-use crate::engine::publish::policy::{Change, Setting, Settings};
+use crate::engine::publish::policy::{ChannelChange, ChannelSettings, SettingUpdate};
 use crate::runtime::startup::open::wall_clock;
 
 mod render;
@@ -139,28 +139,28 @@ pub(crate) struct SetArgs {
     rollout: Option<RolloutSchedule>,
     /// Default staged rollout for later releases that are published without --rollout; its times are relative
     #[arg(long, value_name = "STAGES|none", value_parser = |text: &str| parse_setting(text, "none", str::parse::<RolloutSchedule>))]
-    plan: Option<Setting<RolloutSchedule>>,
+    plan: Option<SettingUpdate<RolloutSchedule>>,
     /// Open each stage after a success and the soak time of the stage before, or by the clock alone [default: results]
     #[arg(long, value_name = "results|clock", value_parser = parse_variant::<AdvanceMode>)]
     advance: Option<AdvanceMode>,
     /// Allow machines to downgrade to this release; `none` forbids downgrades again
     #[arg(long, value_name = "V|none", value_parser = |text: &str| parse_setting(text, "none", parse_version))]
-    allow_downgrade: Option<Setting<Version>>,
+    allow_downgrade: Option<SettingUpdate<Version>>,
     /// Security floor: the lowest version that may be installed; needs the targets key
     #[arg(long, value_name = "V", value_parser = parse_version)]
     floor: Option<Version>,
     /// Halt the rollout automatically if this percentage of machines reports a failure [default of new channels: 20]
     #[arg(long, value_name = "PERCENT|none", value_parser = |text: &str| parse_setting(text, "none", parse_percent))]
-    halt_threshold: Option<Setting<u8>>,
+    halt_threshold: Option<SettingUpdate<u8>>,
     /// Halt only if N machines have reported, or all that the open stages reach [default: 5]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     halt_min_reports: Option<u32>,
     /// Count a machine as failed if it began to install and sends no report for this long
     #[arg(long, value_name = "DURATION|none", value_parser = |text: &str| parse_setting(text, "none", parse_duration))]
-    halt_silence: Option<Setting<u64>>,
+    halt_silence: Option<SettingUpdate<u64>>,
     /// Maximum age of the metadata with which machines install; `default` is 24h during a rollout
     #[arg(long, value_name = "DURATION|default", value_parser = |text: &str| parse_setting(text, "default", parse_duration))]
-    max_head_age: Option<Setting<u64>>,
+    max_head_age: Option<SettingUpdate<u64>>,
     /// Rolling update: at most N machines with this label install at once (max unavailable), across all products, such
     /// as group=web:1; `none` removes the limit
     #[arg(long = "max-unavailable", visible_alias = "turns", value_name = "KEY=VALUE:N|none", value_parser = parse_groups)]
@@ -203,8 +203,12 @@ fn parse_setting<T, E: fmt::Display>(
     text: &str,
     keyword: &str,
     parse: impl FnOnce(&str) -> Result<T, E>,
-) -> Result<Setting<T>, String> {
-    if text == keyword { Ok(Setting::Off) } else { parse(text).map(Setting::To).map_err(|error| error.to_string()) }
+) -> Result<SettingUpdate<T>, String> {
+    if text == keyword {
+        Ok(SettingUpdate::Off)
+    } else {
+        parse(text).map(SettingUpdate::To).map_err(|error| error.to_string())
+    }
 }
 
 /// Rolling update groups, separated by commas. The type alias makes clap parse the list as one value.
@@ -223,14 +227,19 @@ fn parse_percent(text: &str) -> Result<u8, &'static str> {
 }
 
 impl ChannelArgs {
-    fn request(&self, change: Change, dry_run: bool) -> ApiRequest {
+    fn request(&self, change: ChannelChange, dry_run: bool) -> ApiRequest {
         let (product, channel) = (self.target.product.clone(), self.target.channel.clone());
         let channel = channel.unwrap_or_else(Channel::stable);
         ApiRequest::ChangeChannel(Box::new(ChannelRequest { product, channel, change, dry_run }))
     }
 
     /// Submits the change to the seed and prints the result.
-    fn submit(&self, change: Change, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
+    fn submit(
+        &self,
+        change: ChannelChange,
+        global: &GlobalArgs,
+        output: &mut Output,
+    ) -> Result<ExitCode, CommandError> {
         let request = self.request(change, self.dry_run);
         let response = api::call_or_start::<ChannelChangeView>(&global.data_dir()?, request, Vec::new(), output)?;
         output.print(&response.view, render_change)?;
@@ -245,7 +254,7 @@ impl ChannelArgs {
     /// On a terminal, first shows a change that needs confirmation, and asks. Scripts are not asked.
     fn confirm_and_submit(
         &self,
-        change: Change,
+        change: ChannelChange,
         yes: bool,
         global: &GlobalArgs,
         output: &mut Output,
@@ -274,7 +283,7 @@ pub(crate) fn run(command: ChannelCommand, global: &GlobalArgs, output: &mut Out
     let (common, change) = match command {
         ChannelCommand::Show { target } => return show(target, global, output),
         ChannelCommand::Set(args) => {
-            let settings = Settings {
+            let settings = ChannelSettings {
                 release: args.release,
                 rollout: args.rollout,
                 plan: args.plan,
@@ -287,20 +296,20 @@ pub(crate) fn run(command: ChannelCommand, global: &GlobalArgs, output: &mut Out
                 max_head_age_s: args.max_head_age,
                 turns: args.turns,
             };
-            (args.changing, Change::Set(settings))
+            (args.changing, ChannelChange::Set(settings))
         }
         ChannelCommand::Promote { product, version, to, rollout, dry_run } => {
             let target = ChannelSpec { product, channel: Some(to) };
-            let settings = Settings { release: Some(version), rollout, ..Settings::default() };
-            (ChannelArgs { target, dry_run }, Change::Set(settings))
+            let settings = ChannelSettings { release: Some(version), rollout, ..ChannelSettings::default() };
+            (ChannelArgs { target, dry_run }, ChannelChange::Set(settings))
         }
         ChannelCommand::Back { changing, to, yes } => {
-            return changing.confirm_and_submit(Change::Back { to }, yes, global, output);
+            return changing.confirm_and_submit(ChannelChange::Rollback { to }, yes, global, output);
         }
-        ChannelCommand::Pause { changing: common, reason } => (common, Change::Pause { reason }),
-        ChannelCommand::Resume { changing: common, version } => (common, Change::Resume { version }),
-        ChannelCommand::Advance { changing: common, version } => (common, Change::Advance { version }),
-        ChannelCommand::Yank { changing: common, version, undo } => (common, Change::Yank { version, undo }),
+        ChannelCommand::Pause { changing: common, reason } => (common, ChannelChange::Pause { reason }),
+        ChannelCommand::Resume { changing: common, version } => (common, ChannelChange::Resume { version }),
+        ChannelCommand::Advance { changing: common, version } => (common, ChannelChange::Advance { version }),
+        ChannelCommand::Yank { changing: common, version, undo } => (common, ChannelChange::Yank { version, undo }),
     };
     common.submit(change, global, output)
 }
@@ -308,14 +317,14 @@ pub(crate) fn run(command: ChannelCommand, global: &GlobalArgs, output: &mut Out
 /// Assigns a product to machines, which then install it.
 pub(crate) fn assign(args: AssignArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let to = args.to.into_iter().chain(args.all.then(MachineSelector::all)).collect();
-    let change = Change::Assign { to, instead_of: args.instead_of.into_iter().collect() };
+    let change = ChannelChange::Assign { to, instead_of: args.instead_of.into_iter().collect() };
     args.changing.submit(change, global, output)
 }
 
 /// Unassigns a product from machines, which then uninstall it.
 pub(crate) fn unassign(args: UnassignArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let from = args.from.into_iter().chain(args.all.then(MachineSelector::all)).collect();
-    args.changing.confirm_and_submit(Change::Unassign { from }, args.yes, global, output)
+    args.changing.confirm_and_submit(ChannelChange::Unassign { from }, args.yes, global, output)
 }
 
 fn show(target: Option<ChannelSpec>, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {

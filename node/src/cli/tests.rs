@@ -101,7 +101,7 @@ fn a_status_with_an_equivocation_says_so_in_its_exit_code() {
 fn channel_arguments_become_the_matching_request() {
     use crate::control::channels::ChannelRequest;
     use crate::control::fleet::FleetRequest;
-    use crate::engine::publish::policy::{Change, Setting, Settings};
+    use crate::engine::publish::policy::{ChannelChange, ChannelSettings, SettingUpdate};
 
     let error = || vec![ResponseLine::Error(ErrorBody::new(ErrorCode::NothingToDo, "so already"))];
     let asked = |line: &str| {
@@ -114,39 +114,41 @@ fn channel_arguments_become_the_matching_request() {
         ApiRequest::ChangeChannel(Box::new(ChannelRequest { product, channel, change, dry_run }))
     };
     let version = semver::Version::new(1, 1, 0);
-    let settings = Settings {
+    let settings = ChannelSettings {
         release: Some(version.clone()),
         rollout: Some("10@now,100@+1d".parse().expect("a schedule")),
-        plan: Some(Setting::To("ring=lab@now,100@+1d".parse().expect("a schedule"))),
-        allow_downgrade: Some(Setting::Off),
-        halt_percent: Some(Setting::To(20)),
-        halt_silence_s: Some(Setting::To(7_200)),
-        max_head_age_s: Some(Setting::Off),
-        ..Settings::default()
+        plan: Some(SettingUpdate::To("ring=lab@now,100@+1d".parse().expect("a schedule"))),
+        allow_downgrade: Some(SettingUpdate::Off),
+        halt_percent: Some(SettingUpdate::To(20)),
+        halt_silence_s: Some(SettingUpdate::To(7_200)),
+        max_head_age_s: Some(SettingUpdate::Off),
+        ..ChannelSettings::default()
     };
     let typed = "channel set editor:beta --release 1.1.0 --rollout 10@now,100@+1d --plan ring=lab@now,100@+1d --allow-downgrade none --halt-threshold 20% --halt-silence 2h --max-head-age default --dry-run";
-    assert_eq!(asked(typed), request("beta", Change::Set(settings), true));
-    let promote = Change::Set(Settings { release: Some(version.clone()), ..Settings::default() });
+    assert_eq!(asked(typed), request("beta", ChannelChange::Set(settings), true));
+    let promote = ChannelChange::Set(ChannelSettings { release: Some(version.clone()), ..ChannelSettings::default() });
     assert_eq!(asked("channel promote editor 1.1.0 --to stable"), request("stable", promote, false));
-    assert_eq!(asked("channel back editor"), request("stable", Change::Back { to: None }, false));
-    let back = Change::Back { to: Some(version.clone()) };
+    assert_eq!(asked("channel back editor"), request("stable", ChannelChange::Rollback { to: None }, false));
+    let back = ChannelChange::Rollback { to: Some(version.clone()) };
     assert_eq!(asked("channel back editor:beta --to 1.1.0"), request("beta", back, false));
-    let pause = Change::Pause { reason: Some("broken".to_owned()) };
+    let pause = ChannelChange::Pause { reason: Some("broken".to_owned()) };
     assert_eq!(asked("channel pause editor --reason broken"), request("stable", pause, false));
-    assert_eq!(asked("channel resume editor:beta"), request("beta", Change::Resume { version: None }, false));
-    let resume = Change::Resume { version: Some(version.clone()) };
+    assert_eq!(asked("channel resume editor:beta"), request("beta", ChannelChange::Resume { version: None }, false));
+    let resume = ChannelChange::Resume { version: Some(version.clone()) };
     assert_eq!(asked("channel resume editor 1.1.0"), request("stable", resume, false));
-    assert_eq!(asked("channel advance editor"), request("stable", Change::Advance { version: None }, false));
-    let by_clock = Settings { advance: Some(updraft_protocol::rollout::AdvanceMode::Clock), ..Settings::default() };
-    assert_eq!(asked("channel set editor --advance clock"), request("stable", Change::Set(by_clock), false));
+    assert_eq!(asked("channel advance editor"), request("stable", ChannelChange::Advance { version: None }, false));
+    let by_clock =
+        ChannelSettings { advance: Some(updraft_protocol::rollout::AdvanceMode::Clock), ..ChannelSettings::default() };
+    assert_eq!(asked("channel set editor --advance clock"), request("stable", ChannelChange::Set(by_clock), false));
     assert_eq!(
         asked("channel yank editor 1.1.0 --undo"),
-        request("stable", Change::Yank { version, undo: true }, false)
+        request("stable", ChannelChange::Yank { version, undo: true }, false)
     );
     let machines = |text: &str| [text.parse().expect("machines")].into();
-    let assign = Change::Assign { to: machines("site=berlin"), instead_of: ["viewer".parse().expect("a name")].into() };
+    let assign =
+        ChannelChange::Assign { to: machines("site=berlin"), instead_of: ["viewer".parse().expect("a name")].into() };
     assert_eq!(asked("assign editor --to site=berlin --instead-of viewer"), request("stable", assign, false));
-    let unassign = Change::Unassign { from: machines("all") };
+    let unassign = ChannelChange::Unassign { from: machines("all") };
     assert_eq!(asked("unassign editor:beta --all --dry-run"), request("beta", unassign, true));
     let request = FleetRequest { limit: 5, ..FleetRequest::default() };
     assert_eq!(asked("fleet --limit 5"), ApiRequest::Fleet(request.clone()));

@@ -10,14 +10,14 @@ use super::views::Schema;
 use crate::engine::fleet::impact::ChangeImpact;
 use crate::engine::fleet::rollout_summary::RolloutSummary;
 use crate::engine::fleet::tally::InstallTally;
-use crate::engine::publish::policy::Change;
+use crate::engine::publish::policy::ChannelChange;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ChannelRequest {
     pub product: Product,
     pub channel: Channel,
-    pub change: Change,
+    pub change: ChannelChange,
     /// Only report what would change.
     #[serde(default)]
     pub dry_run: bool,

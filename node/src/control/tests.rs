@@ -19,7 +19,7 @@ use super::results::{
 };
 use super::routes::{ROUTES, decode};
 use super::views::{EquivocationView, GateView, HistoryView, PeersView, ReleasesView, StatusView};
-use crate::engine::publish::policy::Change;
+use crate::engine::publish::policy::ChannelChange;
 
 /// The text below a heading of `docs/api.md`.
 fn section(heading: &str) -> String {
@@ -112,12 +112,12 @@ fn every_route_and_field_is_documented() {
 fn changes_of_a_channel_are_documented_as_they_are() {
     let heading = "Changes of a channel";
     shown::<ChannelRequest>(heading, 0);
-    let unknown = serde_json::from_str::<Change>(r#"{"-":{}}"#).expect_err("unknown").to_string();
+    let unknown = serde_json::from_str::<ChannelChange>(r#"{"-":{}}"#).expect_err("unknown").to_string();
     let section = section(heading);
     let names = first_column(&section).filter_map(|change| change.split('"').nth(1));
     assert_eq!(names.collect::<BTreeSet<_>>(), expected_names(&unknown));
     for change in first_column(&section).filter(|change| !change.contains("...")) {
-        let read: Change = serde_json::from_str(change).expect("a change");
+        let read: ChannelChange = serde_json::from_str(change).expect("a change");
         assert_eq!(serde_json::to_string(&read).expect("serializable"), change);
     }
 }

@@ -8,7 +8,7 @@ use super::PublishError;
 use super::keys::KeyStore;
 use crate::engine::metadata::catalog::CatalogView;
 use crate::engine::publish::draft::MetadataDraft;
-use crate::engine::publish::policy::Changed;
+use crate::engine::publish::policy::ChangeOutcome;
 use crate::engine::publish::signed::SignedMetadata;
 
 /// Whether this machine can sign the `targets` role, which is needed to raise a security floor.
@@ -18,7 +18,7 @@ pub(crate) fn can_raise_floors(view: &CatalogView, keys: &KeyStore, now: UtcTime
 
 /// Signs the next metadata set, which contains the channel's changed policy.
 pub(crate) fn sign(
-    changed: &Changed,
+    changed: &ChangeOutcome,
     product: &Product,
     channel: &Channel,
     view: &CatalogView,

@@ -9,7 +9,7 @@ use updraft_engine::install::plan::{Gate, GateName, InstallRequest, Plan, PlanIn
 use updraft_engine::io::{CommandRefusal, MaintenanceSchedule, TimeWindow, ZoneOffsets};
 use updraft_engine::metadata::catalog::CatalogView;
 use updraft_engine::metadata::clock::build_date;
-use updraft_engine::publish::policy::Changed;
+use updraft_engine::publish::policy::ChangeOutcome;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::names::{Channel, Platform, Product};
 use updraft_protocol::node_status::Labels;
@@ -45,7 +45,7 @@ fn release(number: &str, min_from: Option<&str>, channels: &[&str]) -> Release {
 }
 
 /// Fails unless a change is refused in these words.
-fn is_refused(result: Result<Changed, CommandRefusal>, words: &str) {
+fn is_refused(result: Result<ChangeOutcome, CommandRefusal>, words: &str) {
     let refused = result.expect_err(words).to_string();
     assert!(refused.contains(words), "{refused}");
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use updraft_engine::io::{EventKind, OperatorCommand};
-use updraft_engine::publish::policy::{Change, Setting, Settings};
+use updraft_engine::publish::policy::{ChannelChange, ChannelSettings, SettingUpdate};
 use updraft_protocol::members::ShutOut;
 use updraft_protocol::node_status::Labels;
 use updraft_simulation::product;
@@ -57,8 +57,12 @@ impl RollingFleet {
     fn set_turns(&mut self, turns: &str) {
         let turns = Some(turns.split(',').map(|group| group.parse().expect("a group")).collect());
         // A release fails on a machine that is killed again and again. Here, that holds nobody up.
-        let halt_percent = Some(Setting::Off);
-        self.network.change_channel(&Change::Set(Settings { turns, halt_percent, ..Settings::default() }));
+        let halt_percent = Some(SettingUpdate::Off);
+        self.network.change_channel(&ChannelChange::Set(ChannelSettings {
+            turns,
+            halt_percent,
+            ..ChannelSettings::default()
+        }));
     }
 
     fn publish(&mut self, version: &str) {
@@ -241,7 +245,7 @@ fn a_rollback_keeps_turns() {
     let mut fleet = RollingFleet::of_web(8, 1, 4);
     fleet.publish("1.1.0");
     fleet.run_until_installed("1.1.0", 1);
-    fleet.network.change_channel(&Change::Back { to: None });
+    fleet.network.change_channel(&ChannelChange::Rollback { to: None });
     fleet.run_until_installed("1.0.0", 1);
 }
 
@@ -253,7 +257,7 @@ fn a_rollback_waits_for_no_probation() {
     // It has never had another release.
     let newcomer = fleet.network.add_with_probation(&fleet.repository, labels(""));
     assert!(fleet.network.run_until(5_000, |n| n.is_installing(newcomer)));
-    fleet.network.change_channel(&Change::Back { to: None });
+    fleet.network.change_channel(&ChannelChange::Rollback { to: None });
 
     let is_back = |n: &VirtualNetwork| n.emitted(first, EventKind::RolledBack);
     assert!(fleet.network.run_until(5_000, is_back), "{:#?}", fleet.network.events(first));

@@ -9,7 +9,7 @@ use updraft::control::fleet::{FleetRequest, FleetView, MachineState};
 use updraft::control::messages::{ApiRequest, ErrorBody};
 use updraft::engine::install::plan::GateName;
 use updraft::engine::io::{ActivationSettings, HealthPolicy, HealthProbe};
-use updraft::engine::publish::policy::{Change, Setting, Settings};
+use updraft::engine::publish::policy::{ChannelChange, ChannelSettings, SettingUpdate};
 use updraft::{NodeConfig, RunningNode, SubscriptionConfig};
 use updraft_protocol::names::Channel;
 use updraft_tests::cluster::{Cluster, DEADLINE, call, has_installed, product, running, status, subscription, until};
@@ -27,7 +27,7 @@ async fn publish(cluster: &Cluster, version: &str) {
     cluster.publish(&source, version).await.expect("published");
 }
 
-async fn change(node: &RunningNode, change: Change) -> Result<ChannelChangeView, ErrorBody> {
+async fn change(node: &RunningNode, change: ChannelChange) -> Result<ChannelChangeView, ErrorBody> {
     let request = ChannelRequest { product: product(), channel: Channel::stable(), change, dry_run: false };
     call(node, ApiRequest::ChangeChannel(Box::new(request))).await
 }
@@ -112,9 +112,12 @@ async fn a_release_that_fails_its_health_check_is_halted_and_its_fix_rolls_out_i
 
     // The fix needs no `resume`. Its second stage opens after a success in the first.
     let plan = "1@now,100@+1s".parse().expect("a schedule");
-    change(seed, Change::Set(Settings { plan: Some(Setting::To(plan)), ..Settings::default() }))
-        .await
-        .expect("granted");
+    change(
+        seed,
+        ChannelChange::Set(ChannelSettings { plan: Some(SettingUpdate::To(plan)), ..ChannelSettings::default() }),
+    )
+    .await
+    .expect("granted");
     publish(&cluster, "1.2.0").await;
     for peer in &cluster.peers {
         until(&peer.node, "1.2.0", |status| has_installed(status, "1.2.0")).await;

@@ -35,13 +35,13 @@ const SHORT_HEAD_AGE_S: u64 = 7 * 3_600;
 /// A new value of an optional setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Setting<T> {
+pub enum SettingUpdate<T> {
     /// Removes the setting.
     Off,
     To(T),
 }
 
-impl<T> Setting<T> {
+impl<T> SettingUpdate<T> {
     pub(crate) fn into_option(self) -> Option<T> {
         match self {
             Self::Off => None,
@@ -53,12 +53,12 @@ impl<T> Setting<T> {
 /// A change of a channel's policy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum Change {
+pub enum ChannelChange {
     /// Changes the settings that are given.
-    Set(Settings),
+    Set(ChannelSettings),
     /// Rolls all machines back to an earlier release, now.
     #[serde(rename = "back", alias = "rollback")]
-    Back {
+    Rollback {
         /// The target; by default the last known good release.
         #[serde(default)]
         to: Option<Version>,
@@ -103,34 +103,34 @@ pub enum Change {
 /// New values for a policy. Those that are `None` stay.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Settings {
+pub struct ChannelSettings {
     /// The release to offer, or the offer that `rollout` is for.
     pub release: Option<Version>,
     pub rollout: Option<RolloutSchedule>,
     /// The stages of every later release that has none of its own.
-    pub plan: Option<Setting<RolloutSchedule>>,
+    pub plan: Option<SettingUpdate<RolloutSchedule>>,
     /// The condition on which stages open.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub advance: Option<AdvanceMode>,
     /// The release to which machines may downgrade.
-    pub allow_downgrade: Option<Setting<Version>>,
+    pub allow_downgrade: Option<SettingUpdate<Version>>,
     /// The product's security floor, which the targets key signs. It can only rise.
     pub floor: Option<Version>,
     /// Percentage of failures at which an offer halts.
-    pub halt_percent: Option<Setting<u8>>,
+    pub halt_percent: Option<SettingUpdate<u8>>,
     /// Number of results that a halt needs, unless the open stages reach fewer machines.
     pub halt_min_reports: Option<u32>,
     /// Seconds without a report after which an install counts as failed.
-    pub halt_silence_s: Option<Setting<u64>>,
+    pub halt_silence_s: Option<SettingUpdate<u64>>,
     /// Seconds after which a head is too old to install by.
-    pub max_head_age_s: Option<Setting<u64>>,
+    pub max_head_age_s: Option<SettingUpdate<u64>>,
     /// The rolling update groups; an empty list removes them.
     pub turns: Option<Vec<RollingGroup>>,
 }
 
 /// The result of a change, before it is signed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Changed {
+pub struct ChangeOutcome {
     pub policy: ChannelPolicy,
     /// The product's next security floor, if it rises.
     pub floor: Option<Version>,
@@ -150,9 +150,9 @@ pub fn apply(
     view: &CatalogView,
     product: &Product,
     channel: &Channel,
-    change: &Change,
+    change: &ChannelChange,
     now: UtcTime,
-) -> Result<Changed, CommandRefusal> {
+) -> Result<ChangeOutcome, CommandRefusal> {
     let known = view.products();
     if !known.contains(product) {
         let known: Vec<&str> = known.iter().map(|product| product.as_str()).collect();
@@ -164,14 +164,16 @@ pub fn apply(
     }
     let mut before = match view.policy(product, channel)? {
         Some(policy) => ChannelPolicy::clone(policy),
-        None if matches!(change, Change::Set(Settings { release: Some(_), .. })) => new_channel(product, channel),
+        None if matches!(change, ChannelChange::Set(ChannelSettings { release: Some(_), .. })) => {
+            new_channel(product, channel)
+        }
         None => {
             return Err(CommandRefusal::from(format!(
                 "{product} has no channel '{channel}' yet; `updraft publish` and `updraft channel set --release` make one"
             )));
         }
     };
-    if matches!(change, Change::Progress(progress) if *progress.basis != before) {
+    if matches!(change, ChannelChange::Progress(progress) if *progress.basis != before) {
         return Err(CommandRefusal::NothingToDo(format!("{product}:{channel} has changed since")));
     }
     before.catch_up(now);
@@ -189,18 +191,18 @@ pub fn apply(
         needs_confirmation: false,
     };
     match change {
-        Change::Set(settings) => editor.set(settings)?,
-        Change::Back { to } => editor.roll_back(to.as_ref())?,
-        Change::Pause { reason } => editor.pause(reason.as_deref())?,
-        Change::Resume { version } => editor.resume(version.as_ref())?,
-        Change::Advance { version } => editor.advance(version.as_ref())?,
-        Change::Progress(progress) => {
+        ChannelChange::Set(settings) => editor.set(settings)?,
+        ChannelChange::Rollback { to } => editor.roll_back(to.as_ref())?,
+        ChannelChange::Pause { reason } => editor.pause(reason.as_deref())?,
+        ChannelChange::Resume { version } => editor.resume(version.as_ref())?,
+        ChannelChange::Advance { version } => editor.advance(version.as_ref())?,
+        ChannelChange::Progress(progress) => {
             (editor.policy, editor.changes) = (progress.next.clone(), progress.changes.clone());
         }
-        Change::Yank { version, undo: false } => editor.yank(version)?,
-        Change::Yank { version, undo: true } => editor.undo_yank(version)?,
-        Change::Assign { to, instead_of } => editor.assign(to, instead_of)?,
-        Change::Unassign { from } => editor.unassign(from)?,
+        ChannelChange::Yank { version, undo: false } => editor.yank(version)?,
+        ChannelChange::Yank { version, undo: true } => editor.undo_yank(version)?,
+        ChannelChange::Assign { to, instead_of } => editor.assign(to, instead_of)?,
+        ChannelChange::Unassign { from } => editor.unassign(from)?,
     }
     let PolicyEditor { mut policy, floor, changes, mut warnings, needs_confirmation, .. } = editor;
     if changes.is_empty() {
@@ -210,7 +212,7 @@ pub fn apply(
         format!("the policy cannot list more yanked releases: {oldest} is not yanked any more; `updraft retire {product} {oldest}` removes it")
     }));
     policy.validate().map_err(|error| error.to_string())?;
-    Ok(Changed { policy, floor, changes, warnings, needs_confirmation })
+    Ok(ChangeOutcome { policy, floor, changes, warnings, needs_confirmation })
 }
 
 /// A policy while a change is applied to it, with the messages for the operator.
@@ -250,7 +252,7 @@ impl PolicyEditor<'_> {
         }
     }
 
-    fn set(&mut self, settings: &Settings) -> Result<(), CommandRefusal> {
+    fn set(&mut self, settings: &ChannelSettings) -> Result<(), CommandRefusal> {
         if let Some(plan) = &settings.plan {
             self.policy.plan = plan.clone().into_option();
             self.report("plan for every release", |policy| or_none(policy.plan.as_ref()));
@@ -293,7 +295,7 @@ impl PolicyEditor<'_> {
         }
     }
 
-    fn set_halt(&mut self, settings: &Settings) -> Result<(), CommandRefusal> {
+    fn set_halt(&mut self, settings: &ChannelSettings) -> Result<(), CommandRefusal> {
         let halt = &mut self.policy.halt;
         if let Some(percent) = settings.halt_percent {
             let before = halt.unwrap_or(DEFAULT_HALT);

@@ -22,7 +22,7 @@ use crate::control::client::{ApiClient, ClientError};
 use crate::control::messages::ApiRequest as NodeRequest;
 use crate::control::routes::decode;
 use crate::doctor::{self, DoctorFinding};
-use crate::engine::publish::policy::Change;
+use crate::engine::publish::policy::ChannelChange;
 use crate::gateway::{error_response, json};
 
 /// Maximum size of a request body, which holds a login code or the reason for a pause.
@@ -146,7 +146,10 @@ impl DashboardState {
                 // Only the command line can roll back further than the last known good release.
                 let is_rollout = matches!(
                     request.change,
-                    Change::Pause { .. } | Change::Resume { .. } | Change::Advance { .. } | Change::Back { to: None }
+                    ChannelChange::Pause { .. }
+                        | ChannelChange::Resume { .. }
+                        | ChannelChange::Advance { .. }
+                        | ChannelChange::Rollback { to: None }
                 );
                 self.may_change && is_rollout
             }

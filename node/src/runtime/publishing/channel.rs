@@ -19,7 +19,7 @@ use crate::engine::fleet::rollout_summary::RolloutSummary;
 use crate::engine::fleet::tally::InstallTally;
 use crate::engine::io::{EventKind, LeaseStatus, NodeEvent, OperatorCommand};
 use crate::engine::metadata::catalog::CatalogView;
-use crate::engine::publish::policy::{self, Change, Changed};
+use crate::engine::publish::policy::{self, ChangeOutcome, ChannelChange};
 use crate::publisher;
 use crate::publisher::keys::KeyStore;
 use crate::runtime::Runtime;
@@ -43,7 +43,12 @@ fn row(
 }
 
 /// Computes the channel's next policy, without signing it.
-fn plan(request: &ChannelRequest, view: &CatalogView, keys: &KeyStore, now: UtcTime) -> Result<Changed, ErrorBody> {
+fn plan(
+    request: &ChannelRequest,
+    view: &CatalogView,
+    keys: &KeyStore,
+    now: UtcTime,
+) -> Result<ChangeOutcome, ErrorBody> {
     let (product, channel) = (&request.product, &request.channel);
     let changed = policy::apply(view, product, channel, &request.change, now).map_err(|cause| refusal_error(&cause))?;
     match &changed.floor {
@@ -59,7 +64,7 @@ fn plan(request: &ChannelRequest, view: &CatalogView, keys: &KeyStore, now: UtcT
 
 fn changed_view(
     request: &ChannelRequest,
-    changed: Changed,
+    changed: ChangeOutcome,
     view: &CatalogView,
     timestamp_version: Option<u64>,
 ) -> ChannelChangeView {
@@ -90,7 +95,7 @@ pub(crate) fn sign(
     let changed = plan(request, view, keys, now)?;
     let signed = publisher::policy::sign(&changed, product, channel, view, keys, now).map_err(failure)?;
     let halted = match &request.change {
-        Change::Progress(progress) => progress.halted().last(),
+        ChannelChange::Progress(progress) => progress.halted().last(),
         _ => None,
     };
     let kind = if halted.is_some() { EventKind::ChannelHalted } else { EventKind::ChannelChanged };
@@ -105,7 +110,7 @@ impl CallHandler {
     /// Changes the policy of a channel, or only reports the effect in a dry run.
     pub(crate) async fn change_channel(&self, request: ChannelRequest) -> CallResult {
         let mut unsigned = None;
-        if matches!(request.change, Change::Back { .. }) {
+        if matches!(request.change, ChannelChange::Rollback { .. }) {
             // The target depends on results that may have arrived since the seed last signed any.
             let followed = (request.product.clone(), request.channel.clone());
             let querying = self.event_loop.query(move |runtime| {
@@ -149,7 +154,7 @@ impl CallHandler {
     /// Pauses or resumes by a brake, so that neither waits for a bucket. Returns `None` if the request must be signed
     /// like any other.
     async fn change_brake(&self, request: &ChannelRequest) -> Result<Option<ChannelChangeView>, ErrorBody> {
-        let (is_pause, request) = (matches!(request.change, Change::Pause { .. }), request.clone());
+        let (is_pause, request) = (matches!(request.change, ChannelChange::Pause { .. }), request.clone());
         let copy = request.clone();
         let braking = self.event_loop.run(move |runtime| Box::pin(runtime.change_brake(copy)));
         let Some(mut braked) = braking.await?? else { return Ok(None) };
@@ -185,15 +190,15 @@ impl Runtime {
         let brake = self.engine.brake(&followed);
         let changed = match &request.change {
             _ if signed.pause.is_some() => return Ok(None),
-            Change::Pause { .. } if self.event_loop.lease.is_some() && self.members_key().is_ok() => {
+            ChannelChange::Pause { .. } if self.event_loop.lease.is_some() && self.members_key().is_ok() => {
                 let changed = policy::apply(&view, &followed.0, &followed.1, &request.change, wall_clock());
                 changed.map_err(|cause| refusal_error(&cause))?
             }
-            Change::Resume { version: None } if brake.is_some_and(|brake| brake.pause.is_some()) => {
+            ChannelChange::Resume { version: None } if brake.is_some_and(|brake| brake.pause.is_some()) => {
                 let (policy, changes) = (ChannelPolicy::clone(signed), vec!["resumed".to_owned()]);
-                Changed { policy, floor: None, changes, warnings: Vec::new(), needs_confirmation: false }
+                ChangeOutcome { policy, floor: None, changes, warnings: Vec::new(), needs_confirmation: false }
             }
-            Change::Resume { version }
+            ChannelChange::Resume { version }
                 if brake
                     .is_some_and(|brake| version.as_ref().is_none_or(|version| brake.halted.contains_key(version))) =>
             {

@@ -10,7 +10,7 @@ use crate::control::fleet::PausedRow;
 use crate::control::messages::{ErrorBody, ErrorCode};
 use crate::engine::Engine;
 use crate::engine::io::RolloutProgress;
-use crate::engine::publish::policy::Change;
+use crate::engine::publish::policy::ChannelChange;
 use crate::runtime::Runtime;
 use crate::runtime::event_loop::EventLoop;
 
@@ -22,7 +22,7 @@ impl EventLoop {
         channel: Channel,
         progress: Box<RolloutProgress>,
     ) -> Result<(), ErrorBody> {
-        let request = ChannelRequest { product, channel, change: Change::Progress(progress), dry_run: false };
+        let request = ChannelRequest { product, channel, change: ChannelChange::Progress(progress), dry_run: false };
         match self.sign(None, move |view, keys, now| channel::sign(&request, view, keys, now)).await {
             Err(body) if body.code != ErrorCode::NothingToDo => Err(body),
             _ => Ok(()),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use updraft_engine::io::{CommandRefusal, Input};
 use updraft_engine::metadata::catalog::CatalogView;
 use updraft_engine::publish::draft::MetadataDraft;
-use updraft_engine::publish::policy::{Change, apply};
+use updraft_engine::publish::policy::{ChannelChange, apply};
 use updraft_engine::publish::pushed::{self, NewRelease};
 use updraft_engine::publish::signed::SignedMetadata;
 use updraft_protocol::bitmap::Bitmap;
@@ -65,7 +65,7 @@ impl VirtualNetwork {
     ///
     /// # Panics
     /// If the seed refuses it.
-    pub fn change_channel(&mut self, change: &Change) {
+    pub fn change_channel(&mut self, change: &ChannelChange) {
         self.try_change_channel(change).expect("it makes sense");
     }
 
@@ -76,7 +76,7 @@ impl VirtualNetwork {
     ///
     /// # Panics
     /// If signing in memory fails, which would be a bug.
-    pub fn try_change_channel(&mut self, change: &Change) -> Result<(), CommandRefusal> {
+    pub fn try_change_channel(&mut self, change: &ChannelChange) -> Result<(), CommandRefusal> {
         let (view, now, channel) = (self.seed_view(), self.wall(), Channel::stable());
         let changed = apply(&view, &product(), &channel, change, now)?;
         let mut draft = MetadataDraft::of(&view, now);
@@ -89,7 +89,7 @@ impl VirtualNetwork {
     }
 
     /// Whether the command line would ask its operator before it has a change signed.
-    pub fn needs_confirmation(&self, change: &Change) -> bool {
+    pub fn needs_confirmation(&self, change: &ChannelChange) -> bool {
         let changed = apply(&self.seed_view(), &product(), &Channel::stable(), change, self.wall());
         changed.is_ok_and(|changed| changed.needs_confirmation)
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use semver::Version;
 use updraft_engine::io::{Effect, EventKind, Input, InstallEffect, NodeEvent, RolloutProgress};
-use updraft_engine::publish::policy::Change;
+use updraft_engine::publish::policy::ChannelChange;
 use updraft_protocol::names::Channel;
 use updraft_protocol::rollout::ChannelPolicy;
 
@@ -181,7 +181,7 @@ impl VirtualNetwork {
                 SigningRequest::Progress(progress) => {
                     let changes = progress.changes.clone();
                     // The seed refuses if the channel has changed since the request.
-                    if self.try_change_channel(&Change::Progress(progress)).is_ok() {
+                    if self.try_change_channel(&ChannelChange::Progress(progress)).is_ok() {
                         let policy = self.seed_view().channels[&(product(), Channel::stable())].clone();
                         self.record(0, ObservedEvent::Progressed(policy, changes));
                     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use updraft_engine::io::{BandwidthLimits, Input, LeaseStatus, LiveSettings, OperatorCommand, RateCaps, SwarmInput};
-use updraft_engine::publish::policy::Change;
+use updraft_engine::publish::policy::ChannelChange;
 use updraft_protocol::key::SigningKey;
 use updraft_protocol::members::{BRAKE_TTL_S, ChannelBrake};
 use updraft_protocol::names::{Channel, Product};
@@ -103,7 +103,7 @@ fn a_pause_holds_a_release_that_is_open_to_all_until_the_signed_pause_has_taken_
     fleet.network.input(0, Input::Lease(LeaseStatus::Held));
     assert!(!fleet.installs(2) && !fleet.installs(1));
     assert!(fleet.signed_policy(1).pause.is_some() && fleet.network.engine(1).brake(&stable()).is_none());
-    fleet.network.change_channel(&Change::Resume { version: None });
+    fleet.network.change_channel(&ChannelChange::Resume { version: None });
     assert!(fleet.installs(1));
 }
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use updraft_engine::install::plan::PlanVerdict;
-use updraft_engine::publish::policy::{Change, Setting, Settings, apply};
+use updraft_engine::publish::policy::{ChannelChange, ChannelSettings, SettingUpdate, apply};
 use updraft_engine::publish::push_rule::check_version;
 use updraft_protocol::names::{Channel, ReleaseId};
 use updraft_protocol::node_status::Labels;
@@ -23,33 +23,33 @@ impl ChannelSeed {
         Self(view(pointing_to("1.0.0")))
     }
 
-    fn change(&mut self, change: &Change, second: i64) -> Result<Changed, CommandRefusal> {
+    fn change(&mut self, change: &ChannelChange, second: i64) -> Result<ChangeOutcome, CommandRefusal> {
         let stable = Channel::stable();
         let done = apply(&self.0, &app(), &stable, change, at(second))?;
         self.0.channels.insert((app(), stable), Arc::new(done.policy.clone()));
         Ok(done)
     }
 
-    fn set(&mut self, settings: Settings, second: i64) -> Changed {
-        self.change(&Change::Set(settings), second).expect("granted")
+    fn set(&mut self, settings: ChannelSettings, second: i64) -> ChangeOutcome {
+        self.change(&ChannelChange::Set(settings), second).expect("granted")
     }
 
     /// Offers a release, by these stages or by those of the channel.
-    fn offer(&mut self, number: &str, rollout: Option<&str>, second: i64) -> Changed {
+    fn offer(&mut self, number: &str, rollout: Option<&str>, second: i64) -> ChangeOutcome {
         let rollout = rollout.map(|rollout| rollout.parse().expect("a schedule"));
-        self.set(Settings { release: Some(version(number)), rollout, ..Settings::default() }, second)
+        self.set(ChannelSettings { release: Some(version(number)), rollout, ..ChannelSettings::default() }, second)
     }
 
     fn pause(&mut self, second: i64) {
-        self.change(&Change::Pause { reason: None }, second).expect("granted");
+        self.change(&ChannelChange::Pause { reason: None }, second).expect("granted");
     }
 
-    fn resume(&mut self, second: i64) -> Changed {
-        self.change(&Change::Resume { version: None }, second).expect("granted")
+    fn resume(&mut self, second: i64) -> ChangeOutcome {
+        self.change(&ChannelChange::Resume { version: None }, second).expect("granted")
     }
 
-    fn roll_back(&mut self, to: Option<&str>, second: i64) -> Result<Changed, CommandRefusal> {
-        self.change(&Change::Back { to: to.map(version) }, second)
+    fn roll_back(&mut self, to: Option<&str>, second: i64) -> Result<ChangeOutcome, CommandRefusal> {
+        self.change(&ChannelChange::Rollback { to: to.map(version) }, second)
     }
 
     /// Changes an offer as the results of machines would.
@@ -72,8 +72,8 @@ impl ChannelSeed {
     }
 }
 
-fn with_plan(text: &str) -> Settings {
-    Settings { plan: Some(Setting::To(text.parse().expect("a schedule"))), ..Settings::default() }
+fn with_plan(text: &str) -> ChannelSettings {
+    ChannelSettings { plan: Some(SettingUpdate::To(text.parse().expect("a schedule"))), ..ChannelSettings::default() }
 }
 
 /// A machine of the lab.
@@ -94,8 +94,8 @@ fn every_release_follows_the_plan_of_the_channel_unless_it_has_stages_of_its_own
     seed.offer("1.2.0", Some("100@now"), 10);
     assert_eq!(decide(&seed.0, &TestMachine::default(), at(10)).verdict, PlanVerdict::Install);
     let fixed = with_plan("10@now,100@2027-12-01T08:00:00Z");
-    is_refused(seed.change(&Change::Set(fixed), 10), "a plan is for every later release");
-    seed.set(Settings { plan: Some(Setting::Off), ..Settings::default() }, 10);
+    is_refused(seed.change(&ChannelChange::Set(fixed), 10), "a plan is for every later release");
+    seed.set(ChannelSettings { plan: Some(SettingUpdate::Off), ..ChannelSettings::default() }, 10);
     assert_eq!(seed.policy().plan, None);
 }
 
@@ -130,7 +130,7 @@ fn a_release_that_comes_during_a_pause_begins_when_it_ends() {
         let mut seed = ChannelSeed::new();
         seed.pause(0);
         seed.offer("1.1.0", None, 30 * HOUR_S);
-        seed.set(Settings { rollout: rollout.parse().ok(), ..Settings::default() }, 40 * HOUR_S);
+        seed.set(ChannelSettings { rollout: rollout.parse().ok(), ..ChannelSettings::default() }, 40 * HOUR_S);
         seed.resume(50 * HOUR_S);
         let waiting = decide(&seed.0, &TestMachine::default(), at(50 * HOUR_S));
         assert_eq!(gate(&waiting, GateName::Rollout).opens_at, Some(opens_at), "{rollout}");
@@ -187,7 +187,10 @@ fn a_rollback_never_ends_a_halt_or_widens_a_rollout_and_asks_about_an_unproven_r
 fn a_rollback_puts_a_good_release_back_that_has_left_the_list() {
     let mut seed = ChannelSeed::new();
     for number in ["1.0.0", "1.1.0", "1.2.0"] {
-        let _ = seed.change(&Change::Set(Settings { release: Some(version(number)), ..Settings::default() }), 10);
+        let _ = seed.change(
+            &ChannelChange::Set(ChannelSettings { release: Some(version(number)), ..ChannelSettings::default() }),
+            10,
+        );
         seed.pass(number);
     }
     seed.pause(20);
@@ -203,13 +206,13 @@ fn the_end_of_a_pause_forgives_no_failure_and_a_fix_needs_no_resume() {
     seed.pause(20);
     seed.halt("1.1.0");
     assert!(seed.resume(30).policy.is_halted(&version("1.1.0")));
-    assert!(seed.change(&Change::Advance { version: None }, 30).is_err());
+    assert!(seed.change(&ChannelChange::Advance { version: None }, 30).is_err());
     seed.offer("1.2.0", None, 40);
     assert_eq!(decide(&seed.0, &TestMachine::default(), at(40)).verdict, PlanVerdict::Install);
     let older = Some(version("1.1.0"));
-    let resumed = seed.change(&Change::Resume { version: older.clone() }, 50).expect("granted").policy;
+    let resumed = seed.change(&ChannelChange::Resume { version: older.clone() }, 50).expect("granted").policy;
     assert_eq!((&resumed.offers[1].halt_reason, resumed.offers[1].resumed_at), (&None, Some(at(50))));
-    assert_eq!(seed.change(&Change::Advance { version: older }, 60).expect("granted").policy.offers[1].open, 2);
+    assert_eq!(seed.change(&ChannelChange::Advance { version: older }, 60).expect("granted").policy.offers[1].open, 2);
 }
 
 #[test]
@@ -244,13 +247,13 @@ fn a_machine_that_was_off_rolls_back_while_it_waits_for_the_next_release() {
     assert_eq!(gets(&seed, "1.1.0", 3 * HOUR_S).as_deref(), Some("1.2.0"));
     seed.pause(60);
     assert_eq!((gets(&seed, "1.1.0", 3 * HOUR_S).as_deref(), gets(&seed, "1.2.0", 70)), (Some("1.0.0"), None));
-    seed.change(&Change::Yank { version: version("1.1.0"), undo: true }, 80).expect("granted");
+    seed.change(&ChannelChange::Yank { version: version("1.1.0"), undo: true }, 80).expect("granted");
     assert_eq!(gets(&seed, "1.1.0", 90), None, "it was good after all");
 
     // A yank alone rolls no machine back.
     let mut seed = ChannelSeed::new();
     seed.offer("1.1.0", None, 10);
-    seed.change(&Change::Yank { version: version("1.1.0"), undo: false }, 20).expect("granted");
+    seed.change(&ChannelChange::Yank { version: version("1.1.0"), undo: false }, 20).expect("granted");
     seed.offer("1.2.0", Some("ring=lab@now,100@+2h"), 30);
     assert_eq!(gets(&seed, "1.1.0", 40), None);
 }
@@ -293,10 +296,10 @@ fn a_rollback_ends_a_pause_and_can_make_a_downgrade_urgent() {
 
     let mut seed = ChannelSeed::new();
     seed.offer("1.1.0", None, 10);
-    let older = Settings {
+    let older = ChannelSettings {
         release: Some(version("1.0.0")),
-        allow_downgrade: Some(Setting::To(version("1.0.0"))),
-        ..Settings::default()
+        allow_downgrade: Some(SettingUpdate::To(version("1.0.0"))),
+        ..ChannelSettings::default()
     };
     seed.set(older, 20);
     is_refused(seed.roll_back(None, 30), "no release before it is known");
@@ -339,7 +342,7 @@ fn an_invalid_rollback_is_refused_with_a_hint() {
 
     let mut seed = ChannelSeed::new();
     seed.offer("1.1.0", None, 10);
-    seed.change(&Change::Yank { version: version("1.0.0"), undo: false }, 15).expect("granted");
+    seed.change(&ChannelChange::Yank { version: version("1.0.0"), undo: false }, 15).expect("granted");
     is_refused(seed.roll_back(None, 20), "no release before it is known");
     is_refused(seed.roll_back(Some("1.0.0"), 20), "1.0.0 was yanked");
 }
@@ -378,7 +381,7 @@ fn a_late_build_takes_no_machine_to_a_version_that_the_channel_left() {
         assert_eq!(may_publish(&seed, number), expected, "{number}");
     }
     assert!(may_publish(&seed, "1.3.0"), "its first build was for another channel");
-    seed.change(&Change::Yank { version: version("1.1.0"), undo: true }, 40).expect("granted");
+    seed.change(&ChannelChange::Yank { version: version("1.1.0"), undo: true }, 40).expect("granted");
     seed.offer("1.1.0", None, 40);
     assert!(may_publish(&seed, "1.1.0"), "somebody went there again");
 }

@@ -7,7 +7,7 @@ use updraft_engine::fleet::impact::{MachineEffect, PolicyChange, label_warnings}
 use updraft_engine::fleet::machine_status::MachinePresence::{self, Away, Connected, Gone};
 use updraft_engine::io::NodeRecord;
 use updraft_engine::metadata::catalog::CatalogView;
-use updraft_engine::publish::policy::{Change, apply};
+use updraft_engine::publish::policy::{ChannelChange, apply};
 use updraft_engine::{Engine, UpdateClient};
 use updraft_protocol::members::Terms;
 use updraft_protocol::names::{Channel, Platform};
@@ -41,7 +41,7 @@ fn assigned_to(texts: &[&str]) -> ChannelPolicy {
 /// The names of the affected machines, by effect.
 fn impact(
     view: &CatalogView,
-    change: &Change,
+    change: &ChannelChange,
     fleet: &[(NodeRecord, MachinePresence)],
 ) -> Vec<(MachineEffect, String)> {
     let (followed, peer) = ((app(), Channel::stable()), PeerId::from_bytes(&[1; 8]).expect("a valid length"));
@@ -60,7 +60,7 @@ fn an_unassign_spares_machines_that_another_selector_or_channel_assigns() {
     fleet.push((machine("empty", "", None), Connected));
     fleet.push((machine("own", "", Some("1.1.0")), Connected));
     fleet[5].0.products[0].1.is_own = true;
-    let change = Change::Unassign { from: selectors(&["all"]) };
+    let change = ChannelChange::Unassign { from: selectors(&["all"]) };
     assert_eq!(impact(&view, &change, &fleet), [(MachineEffect::Uninstalls, "a b".to_owned())]);
 }
 
@@ -71,11 +71,11 @@ fn a_compound_selector_names_the_machines_that_are_too_old_for_it() {
         fleet[1].0.status.platform = None;
         fleet
     };
-    let assign = Change::Assign { to: selectors(&["all except site=paris"]), instead_of: [].into() };
+    let assign = ChannelChange::Assign { to: selectors(&["all except site=paris"]), instead_of: [].into() };
     let too_old = (MachineEffect::TooOld, "old".to_owned());
     let missed = impact(&view(assigned_to(&[])), &assign, &fleet(None));
     assert_eq!(missed, [(MachineEffect::Installs, "new".to_owned()), too_old.clone()]);
-    let unassign = Change::Unassign { from: selectors(&["all"]) };
+    let unassign = ChannelChange::Unassign { from: selectors(&["all"]) };
     let lost = impact(&view(assigned_to(&["all", "all except site=paris"])), &unassign, &fleet(Some("1.1.0")));
     assert_eq!(lost, [too_old]);
 }
@@ -105,7 +105,7 @@ fn a_rollback_names_the_machines_that_cannot_follow() {
         (MachineEffect::Held, "held"),
         (MachineEffect::NoBuild, "arm"),
     ];
-    let found = impact(&two_offers(), &Change::Back { to: None }, &fleet);
+    let found = impact(&two_offers(), &ChannelChange::Rollback { to: None }, &fleet);
     assert_eq!(found, expected.map(|(effect, name)| (effect, name.to_owned())));
 }
 
@@ -122,7 +122,8 @@ fn a_rollback_warns_of_update_clients_that_cannot_downgrade() {
         let target = Arc::make_mut(&mut view.releases[0]);
         (target.file_name, target.id.platform) = (file.parse().expect("a name"), Platform::any());
         target.attributes.extend(attribute.map(|key| (key.to_owned(), String::new())));
-        let changed = apply(&view, &app(), &Channel::stable(), &Change::Back { to: None }, at(5)).expect("granted");
+        let changed =
+            apply(&view, &app(), &Channel::stable(), &ChannelChange::Rollback { to: None }, at(5)).expect("granted");
         assert_eq!(changed.warnings.first().and_then(|warning| warning.split(' ').next()), client, "{file}");
     }
 }
@@ -130,7 +131,7 @@ fn a_rollback_warns_of_update_clients_that_cannot_downgrade() {
 #[test]
 fn a_yank_counts_who_keeps_the_release_and_who_does_not_get_it() {
     let fleet = [("has", "1.1.0"), ("waits", "1.0.0")].map(|(name, runs)| (machine(name, "", Some(runs)), Connected));
-    let yank = |number| impact(&two_offers(), &Change::Yank { version: version(number), undo: false }, &fleet);
+    let yank = |number| impact(&two_offers(), &ChannelChange::Yank { version: version(number), undo: false }, &fleet);
     let expected = [(MachineEffect::KeepsYanked, "has".to_owned()), (MachineEffect::SkipsYanked, "waits".to_owned())];
     assert_eq!(yank("1.1.0"), expected);
     assert_eq!(yank("1.0.0"), [(MachineEffect::KeepsYanked, "waits".to_owned())]);

@@ -7,7 +7,7 @@ use updraft::control::channels::ChannelRequest;
 use updraft::control::messages::ApiRequest;
 use updraft::control::views::StatusView;
 use updraft::engine::io::{ActivationSettings, HealthPolicy, HealthProbe, PreInstallHook};
-use updraft::engine::publish::policy::{Change, Settings};
+use updraft::engine::publish::policy::{ChannelChange, ChannelSettings};
 use updraft::{NodeConfig, SubscriptionConfig};
 use updraft_protocol::names::Channel;
 use updraft_tests::cluster::{Cluster, call, has_installed, product, subscription, until};
@@ -59,7 +59,7 @@ async fn machines_of_a_group_update_one_after_another_once_their_hooks_agree() {
     }
     write(&checks, "");
     let turns = Some(vec!["group=web:1".parse().expect("a group")]);
-    let change = Change::Set(Settings { turns, ..Settings::default() });
+    let change = ChannelChange::Set(ChannelSettings { turns, ..ChannelSettings::default() });
     let request = ChannelRequest { product: product(), channel: Channel::stable(), change, dry_run: false };
     call::<Value>(cluster.seed(), ApiRequest::ChangeChannel(Box::new(request))).await.expect("granted");
 

@@ -6,7 +6,7 @@ use crate::engine::Engine;
 use crate::fleet::counters::ChannelKey;
 use crate::fleet::impact::{ChangeImpact, PolicyChange, label_warnings};
 use crate::io::Now;
-use crate::publish::policy::{self, Change, Setting};
+use crate::publish::policy::{self, ChannelChange, SettingUpdate};
 
 impl Engine {
     /// The machines that `change` affects, and warnings that need knowledge of the fleet or the store. The impact is
@@ -14,14 +14,14 @@ impl Engine {
     pub fn preview_change(
         &self,
         followed: &ChannelKey,
-        change: &Change,
+        change: &ChannelChange,
         now: Now,
     ) -> (Option<ChangeImpact>, Vec<String>) {
         let (product, channel) = followed;
         let Some(view) = self.catalog.view() else { return (None, Vec::new()) };
         let warnings = match change {
-            Change::Set(settings) => {
-                let plan = settings.plan.clone().and_then(Setting::into_option);
+            ChannelChange::Set(settings) => {
+                let plan = settings.plan.clone().and_then(SettingUpdate::into_option);
                 let has_offer = settings.rollout.is_some() || settings.release.is_some() && settings.plan.is_none();
                 let stages = has_offer.then(|| self.schedule_of(followed, settings.rollout.as_ref())).flatten();
                 let groups = settings.turns.iter().flatten();
@@ -30,12 +30,14 @@ impl Engine {
                 let targets = plan.iter().chain(stages).flat_map(RolloutSchedule::targets);
                 return (None, label_warnings(targets.filter_map(StageTarget::selector).chain(&groups), self.fleet()));
             }
-            Change::Assign { to, .. } => label_warnings(to, self.fleet()),
-            Change::Unassign { .. } | Change::Back { .. } | Change::Yank { undo: false, .. } => Vec::new(),
+            ChannelChange::Assign { to, .. } => label_warnings(to, self.fleet()),
+            ChannelChange::Unassign { .. }
+            | ChannelChange::Rollback { .. }
+            | ChannelChange::Yank { undo: false, .. } => Vec::new(),
             _ => return (None, Vec::new()),
         };
         let Ok(changed) = policy::apply(view, product, channel, change, now.wall) else { return (None, warnings) };
-        let target = changed.policy.newest_version().filter(|_| matches!(change, Change::Back { .. }));
+        let target = changed.policy.newest_version().filter(|_| matches!(change, ChannelChange::Rollback { .. }));
         let builds = view.releases_of(product).iter().filter(|release| Some(&release.id.version) == target);
         let missing = builds.filter(|build| !self.has_artifact(&build.artifact)).map(|build| {
             let (version, platform) = (&build.id.version, &build.id.platform);

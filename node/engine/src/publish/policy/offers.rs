@@ -12,7 +12,7 @@ use updraft_protocol::time::UtcTime;
 
 use super::assign::default_assignment;
 use super::text::rollout_text;
-use super::{PolicyEditor, Setting};
+use super::{PolicyEditor, SettingUpdate};
 use crate::io::CommandRefusal;
 use crate::metadata::catalog::CatalogView;
 
@@ -170,7 +170,7 @@ impl PolicyEditor<'_> {
         &mut self,
         release: Option<&Version>,
         rollout: Option<&RolloutSchedule>,
-        downgrade: Option<&Setting<Version>>,
+        downgrade: Option<&SettingUpdate<Version>>,
     ) -> Result<(), CommandRefusal> {
         let downgrade_to = downgrade.and_then(|setting| setting.clone().into_option());
         let newest = self.policy.newest_version().cloned();

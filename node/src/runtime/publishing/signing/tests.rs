@@ -11,7 +11,7 @@ use crate::config::{NodeConfig, NodeRole};
 use crate::control::channels::ChannelRequest;
 use crate::control::messages::{ApiRequest, PublishRequest};
 use crate::control::{ApiCall, reply};
-use crate::engine::publish::policy::Change;
+use crate::engine::publish::policy::ChannelChange;
 use crate::runtime::start_offline;
 use crate::runtime::startup::open::NodeStorage;
 
@@ -44,8 +44,12 @@ async fn a_change_takes_two_syncs_and_the_seed_answers_meanwhile() {
             }
         }
     });
-    let request =
-        ChannelRequest { product, channel: Channel::stable(), change: Change::Pause { reason: None }, dry_run: false };
+    let request = ChannelRequest {
+        product,
+        channel: Channel::stable(),
+        change: ChannelChange::Pause { reason: None },
+        dry_run: false,
+    };
     let changing = node.request::<Value>(ApiRequest::ChangeChannel(Box::new(request)));
     let asking = async {
         begun.await.expect("something is saved");
@@ -69,8 +73,12 @@ async fn a_seed_that_lacks_a_root_signs_nothing() {
     storage.metadata.put("3.root.json", b"{}").expect("put");
     drop(storage);
     let node = start_offline(NodeConfig::new(scratch.path(), NodeRole::Seed).expect("valid")).await.expect("started");
-    let request =
-        ChannelRequest { product, channel: Channel::stable(), change: Change::Pause { reason: None }, dry_run: false };
+    let request = ChannelRequest {
+        product,
+        channel: Channel::stable(),
+        change: ChannelChange::Pause { reason: None },
+        dry_run: false,
+    };
     let refused =
         node.request::<Value>(ApiRequest::ChangeChannel(Box::new(request))).await.expect_err("root 2 is missing");
     assert!(refused.message.contains("it has root 3"), "{refused:?}");

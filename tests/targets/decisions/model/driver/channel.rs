@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use updraft_engine::publish::policy::{Change, Setting, Settings};
+use updraft_engine::publish::policy::{ChannelChange, ChannelSettings, SettingUpdate};
 use updraft_protocol::release::Release;
 use updraft_protocol::rollout::{RolloutSchedule, percentile_of};
 use updraft_simulation::repository::release;
@@ -21,32 +21,34 @@ fn schedule_of(plan: RolloutPlan) -> RolloutSchedule {
     plan.to_string().parse().expect("a valid plan")
 }
 
-fn change_of(command: ChannelCommand, named: ReleaseNumber) -> Change {
-    let (version, unchanged) = (version_of(named), Settings::default());
+fn change_of(command: ChannelCommand, named: ReleaseNumber) -> ChannelChange {
+    let (version, unchanged) = (version_of(named), ChannelSettings::default());
     let selectors = |ring: DeploymentRing| [format!("ring={}", ring.label()).parse().expect("a selector")].into();
     match command {
         ChannelCommand::SetPlan(plan) => {
-            Change::Set(Settings { plan: Some(Setting::To(schedule_of(plan))), ..unchanged })
+            ChannelChange::Set(ChannelSettings { plan: Some(SettingUpdate::To(schedule_of(plan))), ..unchanged })
         }
         ChannelCommand::SetTurns(at_once) => {
             let group = at_once.map(|at_once| format!("ring=shop:{at_once}").parse().expect("a group"));
-            Change::Set(Settings { turns: Some(group.into_iter().collect()), ..unchanged })
+            ChannelChange::Set(ChannelSettings { turns: Some(group.into_iter().collect()), ..unchanged })
         }
-        ChannelCommand::Assign(ring) => Change::Assign { to: selectors(ring), instead_of: BTreeSet::new() },
-        ChannelCommand::Unassign(ring) => Change::Unassign { from: selectors(ring) },
-        ChannelCommand::Pause => Change::Pause { reason: None },
-        ChannelCommand::Resume => Change::Resume { version: None },
-        ChannelCommand::Rollback => Change::Back { to: None },
+        ChannelCommand::Assign(ring) => ChannelChange::Assign { to: selectors(ring), instead_of: BTreeSet::new() },
+        ChannelCommand::Unassign(ring) => ChannelChange::Unassign { from: selectors(ring) },
+        ChannelCommand::Pause => ChannelChange::Pause { reason: None },
+        ChannelCommand::Resume => ChannelChange::Resume { version: None },
+        ChannelCommand::Rollback => ChannelChange::Rollback { to: None },
         ChannelCommand::OnRelease(_, command) => match command {
-            ReleaseCommand::Yank => Change::Yank { version, undo: false },
-            ReleaseCommand::UndoYank => Change::Yank { version, undo: true },
-            ReleaseCommand::Advance => Change::Advance { version: Some(version) },
-            ReleaseCommand::Resume => Change::Resume { version: Some(version) },
-            ReleaseCommand::SetRollout(plan) => {
-                Change::Set(Settings { release: Some(version), rollout: Some(schedule_of(plan)), ..unchanged })
-            }
-            ReleaseCommand::SetFloor => Change::Set(Settings { floor: Some(version), ..unchanged }),
-            ReleaseCommand::RollbackTo { .. } => Change::Back { to: Some(version) },
+            ReleaseCommand::Yank => ChannelChange::Yank { version, undo: false },
+            ReleaseCommand::UndoYank => ChannelChange::Yank { version, undo: true },
+            ReleaseCommand::Advance => ChannelChange::Advance { version: Some(version) },
+            ReleaseCommand::Resume => ChannelChange::Resume { version: Some(version) },
+            ReleaseCommand::SetRollout(plan) => ChannelChange::Set(ChannelSettings {
+                release: Some(version),
+                rollout: Some(schedule_of(plan)),
+                ..unchanged
+            }),
+            ReleaseCommand::SetFloor => ChannelChange::Set(ChannelSettings { floor: Some(version), ..unchanged }),
+            ReleaseCommand::RollbackTo { .. } => ChannelChange::Rollback { to: Some(version) },
         },
     }
 }
