@@ -380,6 +380,15 @@ impl PolicyEditor<'_> {
             let halted = self.policy.offers.iter().rev().find(|offer| offer.halt_reason.is_some());
             let hint =
                 halted.map(|offer| format!("; `updraft channel resume {name} {}` ends that halt", offer.version));
+            // Scripts publish a fix and then resume. The fix rolls out already, so they have what they asked for.
+            let (newest, past) = (&self.policy.offers[index].version, &self.policy.past);
+            let before = self.policy.offers[..index].iter().map(|offer| &offer.version).chain(past.keys());
+            let before = before.filter(|version| *version < newest).max();
+            if let Some(before) = before.filter(|version| self.policy.is_halted(version)) {
+                self.changes
+                    .push(format!("{newest} rolls out already; {before} stays halted{}", hint.unwrap_or_default()));
+                return Ok(());
+            }
             return Err(CommandRefusal::NothingToDo(format!("{name} is not paused{}", hint.unwrap_or_default())));
         }
         let offer = &mut self.policy.offers[index];

@@ -185,7 +185,6 @@ impl DemoScript<'_> {
         }
         self.pictures = random(PICTURES_BYTES)?;
         self.publish("1.3.0", SETTINGS, " --no-patches").await?;
-        self.command("channel resume hello").await?;
         self.await_release("1.3.0", &MACHINES[..1]).await?;
         self.fleet.kill(SEED).await;
         self.print("The seed was killed just now. machine-2 and machine-3 are switched on again.")?;

@@ -122,6 +122,15 @@ fn a_pause_stops_the_clock_of_the_stages() {
 }
 
 #[test]
+fn a_script_may_resume_after_it_has_published_a_fix() {
+    let mut seed = ChannelSeed::new();
+    seed.offer("1.1.0", None, 0);
+    seed.halt("1.1.0");
+    let fixed = seed.offer("1.2.0", None, 5).policy;
+    assert_eq!(seed.resume(10).policy, fixed);
+}
+
+#[test]
 fn a_release_that_comes_during_a_pause_begins_when_it_ends() {
     let monday = at(90 * HOUR_S);
     for (rollout, opens_at) in

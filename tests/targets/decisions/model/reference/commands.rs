@@ -48,6 +48,7 @@ impl ReferenceModel {
                 self.channel.pause = Some(ChannelPause { since_ms: self.now_ms, first_release });
             }
             ChannelCommand::Resume if self.channel.pause.is_some() => self.channel.end_pause(self.now_ms),
+            ChannelCommand::Resume if !self.channel.is_halted(self.channel.newest()) => {}
             ChannelCommand::Resume => self.change_release(self.channel.newest(), ReleaseCommand::Resume),
             ChannelCommand::Rollback => self.roll_back(self.default_rollback_target().expect("it was checked")),
             ChannelCommand::OnRelease(age, command) => self.change_release(self.release_by_age(age), command),
@@ -110,7 +111,18 @@ impl ReferenceModel {
             ChannelCommand::Assign(ring) => return Some(!channel.assigned.contains(&ring)),
             ChannelCommand::Unassign(ring) => return Some(channel.assigned.contains(&ring)),
             ChannelCommand::Pause => return Some(channel.pause.is_none()),
-            ChannelCommand::Resume => return Some(channel.pause.is_some() || channel.is_halted(channel.newest())),
+            ChannelCommand::Resume if channel.pause.is_some() || channel.is_halted(channel.newest()) => {
+                return Some(true);
+            }
+            // After the fix for a halted release, it may succeed without an effect.
+            ChannelCommand::Resume => {
+                return channel
+                    .offers
+                    .values()
+                    .chain(channel.past.values())
+                    .all(|offer| !offer.is_halted)
+                    .then_some(false);
+            }
             ChannelCommand::Rollback => {
                 return self.default_rollback_target().map_or(Some(false), |target| self.must_roll_back(target, false));
             }
