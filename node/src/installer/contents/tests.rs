@@ -331,11 +331,11 @@ fn a_release_is_removed_though_another_user_wrote_into_it() {
 }
 
 #[test]
-fn after_a_restore_a_release_is_brought_back_over_an_older_one_only() {
+fn a_link_to_another_release_is_no_damage_but_a_missing_link_is() {
     let bed = Bed::new(&[]);
     bed.install("1.10.0-b", &FILES);
     assert_eq!(bed.damage("1.9.0-a"), None, "the database is old");
-    assert!(bed.damage("2.0.0-rc.1-c").is_some(), "the install directory is old");
+    assert_eq!(bed.damage("2.0.0-rc.1-c"), None, "the install directory is old");
     fs::remove_file(bed.root().join("current")).expect("there");
     assert!(bed.damage("1.9.0-a").is_some());
 }

@@ -5,7 +5,7 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::members::Terms;
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::node_status::{ClosedGate, NodeStatus, ProductRecord};
-use updraft_protocol::outcome::{InstallOutcome, InstallReport};
+use updraft_protocol::outcome::{InstallOutcome, InstallReport, InstallResult};
 use updraft_protocol::rollout::{ChannelPolicy, Offer};
 use updraft_protocol::time::UtcTime;
 
@@ -47,7 +47,11 @@ fn machines() -> BTreeMap<PeerId, NodeRecord> {
             opens_at: Some(at(60)),
         };
         let runs = if number == 9 { Version::new(2, 0, 0) } else { Version::new(1, number.into(), 0) };
-        let app = ProductRecord { runs: Some(runs), last: (number == 0).then_some(last), ..ProductRecord::default() };
+        let last = (number == 0).then_some(last);
+        let results =
+            last.iter().filter_map(InstallResult::of).map(|result| InstallResult { at: Some(at(0)), ..result });
+        let results = results.collect();
+        let app = ProductRecord { runs: Some(runs), last, results, ..ProductRecord::default() };
         let tool = ProductRecord { runs: Some(Version::new(1, 0, 0)), last: None, ..ProductRecord::default() };
         let label = |text: &str| text.parse().expect("a label");
         let site = if number < 5 { "berlin" } else { "rome" };
