@@ -100,7 +100,7 @@ impl Default for TimedRollout {
 impl TimedRollout {
     /// The stages of an offer that are open, or will open by the clock.
     fn of(policy: &ChannelPolicy, offer: &Offer) -> Self {
-        if policy.is_complete(offer, EPOCH) {
+        if offer.stages.len() == 1 && policy.is_complete(offer, EPOCH) {
             return Self::default();
         }
         let times = std::iter::repeat_n(offer.since.min(offer.opened_at), offer.open).chain(policy.scheduled(offer));
@@ -199,6 +199,8 @@ impl ReleasePointer {
         if pointer.is_halted {
             pointer.rollout =
                 TimedRollout { stages: vec![PercentStage { percent: 0, at: EPOCH }], ..TimedRollout::default() };
+        } else if policy.offers.last().is_some_and(|offer| policy.is_complete(offer, EPOCH)) {
+            pointer.rollout = TimedRollout::default();
         }
         pointer
     }

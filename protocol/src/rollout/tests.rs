@@ -299,6 +299,8 @@ proptest! {
     /// Without the list, the file means what it means to 0.1.0.
     #[test]
     fn the_projection_offers_no_machine_more_than_the_list(policy in any_policy(), percentile in 0..PERCENTILE_STEPS, label in "lab|shop", now in 0..4 * DAY_S) {
+        // Nobody has the file before its pause began.
+        let now = if policy.pause.is_some() { now.max(DAY_S) } else { now };
         let mut file = file_of(&policy);
         file["rollouts"] = json!({});
         let projection = parse(&file).expect("a policy");

@@ -216,7 +216,7 @@ fn is_documented(metrics: &str) {
             assert!(served.contains(name), "docs/monitoring uses {name}, which is not served");
         }
     }
-    // There is no rate limit.
-    served.insert("limit_bytes_per_second");
+    // There is no rate limit, and no halted release.
+    served.extend(["limit_bytes_per_second", "release_halted"]);
     assert_eq!(served, rows.into_keys().collect(), "docs/metrics.md lists what is not served");
 }

@@ -257,8 +257,10 @@ fn old_releases_retire_and_their_versions_stay_taken() {
     for version in ["1.0.0", "1.1.0", "1.2.0"] {
         bed.push("ci", &bed.source(version, 1_000), version, &[]).succeeded();
     }
+    bed.seed.run(["channel", "yank", "app", "1.0.0"]).succeeded();
+    bed.seed.run(["channel", "yank", "app", "1.1.0"]).succeeded();
     bed.push("ci", &bed.source("1.3.0", 1_000), "1.3.0", &["--keep", "1"]).succeeded();
-    assert_eq!(bed.versions(), ["1.2.0", "1.3.0"], "a channel was at 1.2.0 until then");
+    assert_eq!(bed.versions(), ["1.2.0", "1.3.0"], "the channel still offers 1.2.0");
     bed.seed.run(["retire", "app", "1.3.0"]).failed(1, "a channel points to it");
     let retire =
         ["retire", "app", "1.2.0", "--join", &bed.seed.ticket(&[]), "--key", plain(&bed.key)].map(str::to_owned);

@@ -154,10 +154,9 @@ fn an_urgent_install_and_a_rollback_wait_for_no_maintenance_window() {
         seed.run(["publish", plain(&source), "--product", "app", "--version", version]).succeeded()
     };
     publish("1.0.0");
-    waits_unless_urgent(&seed, &peer);
+    peer.until("a first install, which waits for no window", |status| has_installed(status, "1.0.0"));
     publish("1.1.0");
-    peer.until("1.1.0", |status| status.subscriptions[0].offered.as_deref() == Some("1.1.0"));
-    peer.run(["install", "app", "--now"]).succeeded();
+    waits_unless_urgent(&seed, &peer);
     rolls_back(&seed, &peer);
 
     seed.run(["channel", "set", "app", "--plan", "0@now,100@+1d"]).succeeded();
@@ -179,9 +178,11 @@ fn until_blocked_by(seed: &NodeProcess, gate: &str) {
 
 fn waits_unless_urgent(seed: &NodeProcess, peer: &NodeProcess) {
     let waiting = peer.until("the artifact is here and waits", |status| {
-        status.subscriptions[0].progress.is_some_and(|progress| progress.bytes_done == progress.bytes_total)
+        let row = &status.subscriptions[0];
+        row.offered.as_deref() == Some("1.1.0")
+            && row.progress.is_some_and(|progress| progress.bytes_done == progress.bytes_total)
     });
-    assert!(waiting.subscriptions[0].installed.is_none());
+    assert!(has_installed(&waiting, "1.0.0"));
     let explained = peer.json(["status", "--explain"]);
     let gates = explained["subscriptions"][0]["gates"].as_array().cloned().expect("gates");
     let window = gates.iter().find(|gate| gate["gate"] == "window").expect("every gate is shown");
@@ -198,7 +199,7 @@ fn waits_unless_urgent(seed: &NodeProcess, peer: &NodeProcess) {
     let shown = process::until("the seed shows what runs", || {
         let shown = seed.run(["fleet"]).succeeded().stdout;
         let row = shown.lines().find(|line| line.starts_with("app ")).unwrap_or_default();
-        let is_current = row.split_whitespace().eq(["app", "stable", "1.0.0", "current", "1"]);
+        let is_current = row.split_whitespace().eq(["app", "stable", "1.1.0", "current", "1"]);
         is_current.then_some(shown)
     });
     assert!(shown.contains(env!("CARGO_PKG_VERSION")), "it shows which Updraft runs there: {shown}");
