@@ -43,8 +43,9 @@ pub struct ReleasePointer {
     pause_reason: Option<String>,
     #[serde(skip_serializing_if = "is_default")]
     paused_at: Option<UtcTime>,
+    /// The time of the last `resume` of the offer. The response to that command has it also after a pause.
     #[serde(skip_serializing_if = "is_default")]
-    resumed_at: Option<UtcTime>,
+    pub resumed_at: Option<UtcTime>,
     #[serde(skip_serializing_if = "is_default", deserialize_with = "optional_version_from_json")]
     allow_downgrade_to: Option<Version>,
     /// The release for new machines, and for those on a `recalled` version, while they must wait for `version`.

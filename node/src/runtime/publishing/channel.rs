@@ -69,7 +69,11 @@ fn changed_view(
     timestamp_version: Option<u64>,
 ) -> ChannelChangeView {
     let floor = changed.floor.or_else(|| view.floors.get(&request.product).cloned());
-    let channel = row((&request.product, &request.channel), changed.policy, floor, None, wall_clock());
+    let now = wall_clock();
+    let mut channel = row((&request.product, &request.channel), changed.policy, floor, None, now);
+    if matches!(request.change, ChannelChange::Resume { .. }) {
+        channel.pointer.resumed_at.get_or_insert(now);
+    }
     let (warnings, dry_run) = (changed.warnings, timestamp_version.is_none());
     let needs_confirmation = changed.needs_confirmation;
     ChannelChangeView {
