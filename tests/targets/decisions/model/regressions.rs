@@ -69,6 +69,12 @@ fn install_now_does_not_apply_to_a_release_that_is_published_while_it_runs() {
     check(&[MachineSpec::PLAIN], &[YANK, SHORT_WAIT, HistoryStep::Machine(0, MachineAction::InstallNow), publish]);
 }
 
+#[test]
+fn a_rollback_right_after_current_was_moved_counts_against_the_release_that_ran() {
+    let move_current = HistoryStep::Machine(0, MachineAction::Tamper(DiskFault::MoveCurrent));
+    check(&[MachineSpec::PLAIN], &[PUBLISH, LONG_WAIT, move_current, HistoryStep::Machine(0, MachineAction::Rollback)]);
+}
+
 // CI's seeds seldom reach the histories below.
 
 #[test]

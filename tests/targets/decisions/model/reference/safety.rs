@@ -183,12 +183,16 @@ impl ReferenceModel {
         ]);
         self.report(bar.map(|bar| RuleViolation::ForbiddenInstall(machine, target, bar)));
         let host = &mut self.machines[machine.0];
-        let left = host.current.expect("a rollback leaves a release");
+        // A node that has not yet seen a change of its disk leaves the release that it believes to run.
+        let believed: Vec<ReleaseNumber> = host.recovery.iter().flatten().flatten().copied().collect();
+        let left = host.current.filter(|current| *current != target).or(believed.last().copied()).unwrap_or(target);
         let between = known.listed().filter(|other| target < *other && *other < left && !known.yanked.contains(other));
         host.holds.releases.extend(between.chain([left]));
         (host.committed, host.attempt) = (Some(target), None);
         host.note_change(self.now_ms);
-        self.releases[left.0].results[machine.0].cast_doubt();
+        for release in believed.into_iter().chain([left]) {
+            self.releases[release.0].results[machine.0].cast_doubt();
+        }
     }
 
     /// Checks and adopts the end of a probation.
