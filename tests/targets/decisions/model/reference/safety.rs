@@ -126,8 +126,14 @@ impl ReferenceModel {
             && self.release(release).on(host).may_have_passed
             && (host.current == Some(release) || host.current.as_ref().is_some_and(must_leave));
         let is_revert = host.committed == Some(release) && host.current != Some(release);
+        // A node that stopped before it had recorded a switch repeats it.
+        let is_repeated = host.committed == Some(release)
+            && host.current == Some(release)
+            && host.on_since_ms >= Some(host.attempted_ms);
         if host.is_rolling_back {
             self.roll_back_locally(machine, release, &known);
+        } else if is_repeated && !is_recovery {
+            return;
         } else if is_recovery {
             let host = &mut self.machines[machine.0];
             host.recovery.get_or_insert_default().push(host.committed);
