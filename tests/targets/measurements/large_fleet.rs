@@ -195,6 +195,8 @@ fn a_seed_takes_the_reports_of_a_large_fleet() {
     repository.set_channel(&policy, start);
     let signed = repository.sign(start);
     seed.spent = Duration::ZERO;
+    // A real seed refuses progress that is based on an older policy.
+    seed.progress.clear();
     seed.handle(Input::Published { head: signed.head, files: signed.files });
     seed.now.mono_ms += 2_000;
     seed.handle(Input::Tick);
