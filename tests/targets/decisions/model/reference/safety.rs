@@ -129,7 +129,7 @@ impl ReferenceModel {
         // A node that stopped before it had recorded a switch repeats it.
         let is_repeated = host.committed == Some(release)
             && host.current == Some(release)
-            && host.on_since_ms >= Some(host.attempted_ms);
+            && host.on_since_ms.is_none_or(|on_ms| on_ms >= host.attempted_ms);
         if host.is_rolling_back {
             self.roll_back_locally(machine, release, &known);
         } else if is_repeated && !is_recovery {
