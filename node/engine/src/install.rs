@@ -182,11 +182,13 @@ impl Subscription {
         if self.installed.is_some() { InstallState::Committed } else { InstallState::Idle }
     }
 
-    /// The state for people: `Quarantined` if nothing is under way because the offered release has failed here.
+    /// The state for people: `Quarantined` if nothing is under way because the offered release has failed here, and no
+    /// other install has succeeded since.
     pub fn displayed_state(&self) -> InstallState {
         let mut gates = self.plan.iter().filter(|plan| plan.blocked_by().is_some()).flat_map(|plan| &plan.gates);
         let has_failed = gates.any(|gate| gate.name == GateName::Quarantine && !gate.open);
-        if has_failed && self.attempt.is_none() { InstallState::Quarantined } else { self.state() }
+        let has_succeeded = self.last.as_ref().is_some_and(|last| last.outcome == InstallOutcome::Installed);
+        if has_failed && !has_succeeded && self.attempt.is_none() { InstallState::Quarantined } else { self.state() }
     }
 
     /// The release that `status` and `fleet` list for this directory.

@@ -3,16 +3,23 @@
 use super::*;
 
 #[test]
-fn the_state_is_quarantined_only_while_the_offered_release_is() {
-    for (mut world, idle) in
-        [(World::new(settings()), InstallState::Idle), (with_one_installed(), InstallState::Committed)]
-    {
+fn the_state_is_quarantined_only_while_the_offered_release_is_and_no_other_has_succeeded() {
+    use InstallState::{Committed, Idle, Quarantined};
+    let mut rolled_back = with_one_installed();
+    reach(&mut rolled_back, InstallState::Switched);
+    rolled_back.answer(0, Answer::Bad, usize::MAX);
+    rolled_back.run_until_idle(Answer::Good);
+    for (mut world, expected) in [
+        (World::new(settings()), (Quarantined, Idle)),
+        (rolled_back, (Quarantined, Committed)),
+        (with_one_installed(), (Committed, Committed)),
+    ] {
         let mut blocked_by = |name| {
             let gates = vec![closed(name, GateReason::NotChecked)];
             world.subscription.plan = Some(Plan { offered: None, gates, verdict: PlanVerdict::Blocked, action: None });
             world.subscription.displayed_state()
         };
-        assert_eq!((blocked_by(GateName::Quarantine), blocked_by(GateName::Pause)), (InstallState::Quarantined, idle));
+        assert_eq!((blocked_by(GateName::Quarantine), blocked_by(GateName::Pause)), expected);
     }
 }
 
