@@ -175,6 +175,7 @@ impl ReferenceModel {
         let limit = since_known.map(|state| state.turns.unwrap_or(usize::MAX)).max();
         let holders = self.machines.iter().filter(|other| {
             other.attempt.is_some_and(|attempt| attempt.has_turn)
+                && other.spec.ring == view.host.spec.ring
                 && (!view.needs_release() || other.is_connected(self.now_ms))
         });
         // A machine keeps its turn from one install to the next, also one that it got under another limit.
