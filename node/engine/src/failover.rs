@@ -2,7 +2,7 @@
 //!
 //! The bucket holds one backup of the leader, and the backup is the lease: the seed that replaced it last is the
 //! leader. A conditional write lets a seed replace the backup only if no other seed has done so since. A signed
-//! metadata set counts once a backup contains it, and nobody sees it earlier. So two seeds never publish conflicting
+//! metadata set is committed by a backup, and the leader announces it only then. So two seeds never publish conflicting
 //! metadata, whatever their clocks and networks do.
 //!
 //! ```text

@@ -20,9 +20,9 @@ use crate::transfer::wanted::DownloadAction;
 
 /// Time for which a node that has just started waits for fresh metadata, if no neighbour responds.
 const METADATA_TIMEOUT_MS: u64 = 5_000;
-/// The same if neighbours have nothing newer, but no seed is among them.
+/// Timeout for a seed's hello after a start, if neighbours respond and have no newer metadata.
 const SEED_HELLO_TIMEOUT_MS: u64 = 3_000;
-/// The same if a neighbour claims to have newer metadata. Bounds the delay that a false claim causes.
+/// Timeout for newer metadata that a neighbour claims to have. Bounds the delay that a false claim causes.
 const NEWER_HEAD_TIMEOUT_MS: u64 = 30_000;
 
 impl Engine {

@@ -171,7 +171,7 @@ impl<S: Clone, W> BucketLease<S, W> {
         }
     }
 
-    /// Brings the next heartbeat forward, after a change that nobody waits for.
+    /// Brings the next heartbeat forward, after a change that needs no synchronous backup.
     pub fn back_up_soon(&mut self) {
         if self.attempts == 0 {
             self.due_ms = self.due_ms.min(self.written.1.mono_ms + self.heartbeat_ms / MAX_EARLY_BACKUPS);

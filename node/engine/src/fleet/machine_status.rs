@@ -93,7 +93,7 @@ impl<'a> MachineStatus<&'a str> {
             None => return Self::new(MachineState::Blocked, &closed.reason),
         };
         let opened_by = match gate {
-            // A stage may wait for results, so that nobody knows its time.
+            // A stage that waits for results has no opening time.
             GateName::Rollout if closed.opens_at.is_none() && !reaches_all => OpenedBy::Seed,
             GateName::Rollout => OpenedBy::Time,
             gate => gate.opened_by(closed.opens_at),

@@ -38,7 +38,7 @@ pub(super) enum AttemptState {
     Switching { target_is_running: bool },
     /// The activation runs. Next: `Probation`, `Failed`, or the end.
     Starting { since_ms: u64 },
-    /// The health is being checked. With `may_start`, nobody knows whether the program was started, so a failed check
+    /// The health is being checked. With `may_start`, the program may not be running yet, so a failed check
     /// starts it. Next: `Failed`, or the end.
     Probation { probation: Box<Probation>, may_start: bool },
     /// A step could not be taken, and waits for its retry. Next: `Switching`.

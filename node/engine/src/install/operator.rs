@@ -53,7 +53,7 @@ impl Subscription {
         }
     }
 
-    /// Ends the install request with this id, because nobody waits for it any more.
+    /// Cancels the install request with this id, because its client has stopped waiting.
     pub(crate) fn cancel_request(&mut self, id: u64) {
         if self.request.as_ref().is_some_and(|request| request.id == id) {
             self.end_request(RequestResult::Failed(

@@ -97,7 +97,7 @@ impl Plan {
     /// in the way. Not ahead of a rollout, which may be halted.
     pub fn may_fetch_ahead(&self) -> bool {
         use GateName::{Clock, Freshness, Machine, Rollout, Window};
-        // By a wrong clock, nobody can tell which of the others are open.
+        // With a wrong clock, the verdicts of the gates that depend on time are unreliable.
         let is_clock_wrong = self.closed().any(|gate| gate.name == Clock);
         let names: &[GateName] = if is_clock_wrong { &[Clock, Rollout, Freshness, Window] } else { &[Machine, Window] };
         self.verdict == PlanVerdict::Blocked && self.closed().all(|gate| names.contains(&gate.name))
