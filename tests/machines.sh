@@ -2,7 +2,8 @@
 # Clean machines for `tests/packages` and `tests/pages`: containers with a systemd of their own, in a network of their own.
 # They need root, debootstrap and systemd-nspawn.
 #
-# `seed` has the address 192.0.2.10, and `peer` 192.0.2.11. Commands run in /work, which both share, like /media.
+# `seed` has the address 192.0.2.10, `peer` 192.0.2.11, and `peer2` 192.0.2.12. Commands run in /work, which all share, like
+# /media.
 # UPDRAFT_TEST_DEBIAN names a directory in which the clean system is kept for the next time.
 # shellcheck shell=bash
 
@@ -14,25 +15,31 @@ begin() {
     net=updraft-$BASHPID
     declare -gA runner=()
     mkdir -m 777 "$scratch/work" "$scratch/media"
-    trap 'halt "${!runner[@]}"; for name in seed peer; do ip netns delete "$net-$name" 2>/dev/null || true; done
+    trap 'halt "${!runner[@]}"; for name in seed peer peer2 switch; do ip netns delete "$net-$name" 2>/dev/null || true; done
         rm -rf --one-file-system "$scratch"' EXIT
 }
 
 # Makes the system $clean, unless it is there. Otherwise prints why there are no machines here, and fails.
 prepare() {
     local programs=systemd-sysv,libpam-systemd,dbus,polkitd,sudo,ca-certificates,curl,nginx-light,python3,rpm tool
+    # debootstrap cannot resolve the dependencies of these.
+    local more=(gunicorn postgresql python3-psycopg2)
     clean=${UPDRAFT_TEST_DEBIAN:-$scratch/clean}
     [ "$(id -u)" = 0 ] || { echo "only root can start machines"; return 1; }
     for tool in debootstrap systemd-nspawn ip; do
         command -v "$tool" >/dev/null || { echo "there is no $tool"; return 1; }
     done
-    if [ "$(cat "$clean/ready" 2>/dev/null)" != "$programs" ]; then
+    if [ "$(cat "$clean/ready" 2>/dev/null)" != "$programs ${more[*]}" ]; then
         rm -rf --one-file-system "$clean"
-        debootstrap --variant=minbase --include="$programs" stable "$clean" >"$scratch/debootstrap.log" 2>&1 ||
-            { echo "no clean system can be made: $(tail -n 3 "$scratch/debootstrap.log")"; return 1; }
-        rm "$clean"/etc/systemd/system/*/nginx.service "$clean"/var/cache/apt/archives/*.deb
+        if ! { debootstrap --variant=minbase --include="$programs" stable "$clean" >"$scratch/debootstrap.log" 2>&1 &&
+            DEBIAN_FRONTEND=noninteractive chroot "$clean" apt-get install -y --no-install-recommends "${more[@]}" \
+                >>"$scratch/debootstrap.log" 2>&1; }; then
+            echo "no clean system can be made: $(tail -n 3 "$scratch/debootstrap.log")"
+            return 1
+        fi
+        rm "$clean"/etc/systemd/system/*/{nginx,postgresql}.service "$clean"/var/cache/apt/archives/*.deb
         echo 'APT::Get::Assume-Yes "true";' >"$clean/etc/apt/apt.conf.d/90yes"
-        echo "$programs" >"$clean/ready"
+        echo "$programs ${more[*]}" >"$clean/ready"
     fi
     unshare --net systemd-nspawn --quiet --directory "$clean" --volatile=overlay --register=no --keep-unit --console=pipe \
         --machine "$net" true </dev/null >"$scratch/nspawn.log" 2>&1 ||
@@ -41,9 +48,12 @@ prepare() {
 
 connect() {
     local name number=10
-    for name in seed peer; do ip netns add "$net-$name"; done
-    ip link add name eth0 netns "$net-seed" type veth peer name eth0 netns "$net-peer"
-    for name in seed peer; do
+    ip netns add "$net-switch"
+    ip -n "$net-switch" link add name switch up type bridge
+    for name in seed peer peer2; do
+        ip netns add "$net-$name"
+        ip link add name eth0 netns "$net-$name" type veth peer name "$name" netns "$net-switch"
+        ip -n "$net-switch" link set dev "$name" master switch up
         ip -n "$net-$name" address add "192.0.2.$((number++))/24" dev eth0
         ip -n "$net-$name" link set eth0 up
         ip -n "$net-$name" link set lo up

@@ -13,6 +13,12 @@ groups:
         annotations:
           summary: "{{ $value }} machines could not install {{ $labels.product }}"
           description: "`updraft fleet --state failed` at the seed lists them."
+      - alert: UpdraftServicesUnhealthy
+        expr: sum by (product, channel) (updraft_fleet_nodes{state="unhealthy"}) > 0
+        for: 2m
+        annotations:
+          summary: "{{ $labels.product }} fails its health check on {{ $value }} machines"
+          description: "`updraft fleet --why` at the seed lists them, with their last lines of output."
       - alert: UpdraftMachinesBlocked
         expr: sum by (product, channel) (updraft_fleet_nodes{gate="machine"}) > 0
         for: 15m

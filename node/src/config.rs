@@ -42,6 +42,8 @@ pub(crate) const CONFIG_NAME: &str = "updraft.toml";
 
 /// Name of the environment variable that holds the node's own install directory. `updraft launch` sets the variable.
 pub(crate) const INSTALL_DIR_ENV: &str = "UPDRAFT_LAUNCHED_FROM";
+/// Name of the environment variable in which `updraft launch` tells the node its own version, that of the package.
+pub(crate) const PACKAGE_VERSION_ENV: &str = "UPDRAFT_PACKAGE_VERSION";
 
 /// The default port on which nodes accept peers, for both TCP and UDP (QUIC).
 const DEFAULT_PORT: u16 = 4880;
@@ -264,6 +266,7 @@ fn resolve(
         settings: io::LiveSettings {
             name: pick!(name).or_else(host_name),
             labels: pick!(labels, Labels::new()),
+            reports_output: pick!(report_output, false),
             gone_after_s: i64::try_from(pick!(gone_after, gone_after).0 / 1_000).unwrap_or(i64::MAX),
             site: pick!(site).map(|site| site.0),
             max_peers: pick!(max_peers, defaults.max_peers),

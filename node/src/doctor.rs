@@ -120,10 +120,11 @@ impl FindingList {
 
 type CheckFn = fn(&NodeFacts<'_>, &mut FindingList);
 
-const CHECKS: [(&str, CheckFn); 25] = [
+const CHECKS: [(&str, CheckFn); 26] = [
     ("config", configuration),
     ("limits", machine::check_limits),
     ("units", machine::check_units),
+    ("units", machine::check_commands),
     ("install", machine::check_install_dirs),
     ("updates", machine::check_updates),
     ("control", control_socket),

@@ -6,6 +6,7 @@
 //! <dir>/releases/<version>-<hash8>/   one complete, verified tree per retained release
 //! <dir>/current -> releases/<version>-<hash8>
 //! <dir>/staging/<transaction>/        an unpacking in progress, on the same file system
+//! <dir>/step                          the script that the step unit runs
 //! <dir>/kept/<version>-<hash8>/       files that were written into a removed release
 //! ```
 //!
@@ -15,11 +16,13 @@
 mod activation;
 pub(crate) mod collect;
 mod contents;
+mod health;
 mod http;
 pub(crate) mod kept;
 pub(crate) mod launch_record;
 mod listing;
 mod patched;
+mod release_steps;
 mod removal;
 pub(crate) mod served;
 mod share;
@@ -41,7 +44,10 @@ use crate::platform::file::FileStat;
 use crate::platform::owner::{UnsafeDirectory, find_unsafe_dir};
 use crate::platform::{access, link, mounts};
 
-pub(crate) use activation::{activate, check_health, left_running, run_pre_install_hook, started_this_process, stop};
+pub(crate) use activation::{
+    activate, is_system_command, left_running, run_pre_install_hook, started_this_process, stop,
+};
+pub(crate) use health::check_health;
 
 /// Advice for an `AlreadyExists` error, whose system message does not name the cause.
 const CASE_CONFLICT_ADVICE: &str = "; the release has another file whose name differs only in case, and this file system takes both names for one: install into a directory on a file system that keeps them apart";

@@ -19,6 +19,7 @@ use updraft_protocol::time::UtcTime;
 use updraft_protocol::tuf::{RoleName, TopRole, TufError, repository_id};
 
 use self::artifact::BuiltArtifact;
+pub(crate) use self::artifact::assignment_warnings;
 use self::keys::{KeyStore, KeysError};
 use self::publisher_keys::PublisherKeys;
 use crate::archive::{self, ArchiveError, ArchiveProgress, ArtifactInfo, PackOptions};
@@ -263,6 +264,7 @@ pub(crate) fn prepare(
         push_rule::check_offered(view, &existing.id, &request.channel)?;
         return Ok(PreparedRelease { is_published: true, ..prepared });
     }
+    prepared.release.irreversible_since = push_rule::irreversible_since(view, &prepared.release);
     prepared.warnings.extend(new_product_warning(&request.product, view));
     prepared.warnings.extend(same_files_warning(&prepared.release, view));
     prepared.release.check_limits().map_err(|error| DraftError::Limit(error.to_string()))?;
@@ -300,7 +302,15 @@ fn into_prepared(request: &PublishRequest, built: BuiltArtifact) -> (NamedTempFi
     let BuiltArtifact { temp, packed, format, name, warnings, hashes, .. } = built;
     let (artifact, length) = (*packed.manifest.artifact(), packed.manifest.length());
     let (content, manifest) = (packed.content, patches::manifest_ref(&packed.manifest));
-    let mut release = Release { artifact, length, format, content, manifest, ..release_template(request, name) };
+    let mut release = Release {
+        artifact,
+        length,
+        format,
+        content,
+        manifest,
+        has_steps: packed.lints.has_steps(),
+        ..release_template(request, name)
+    };
     release.attributes.extend(hashes);
     let prepared = PreparedRelease {
         release,
@@ -330,6 +340,8 @@ fn release_template(request: &PublishRequest, file_name: FileName) -> Release {
         min_from: request.min_from.clone(),
         notes: request.notes.clone().map_or(ReleaseNotes::None, ReleaseNotes::Text),
         critical: request.critical,
+        irreversible_since: request.irreversible.then(|| request.version.clone()),
+        has_steps: false,
         attributes: request.attributes.clone(),
     }
 }

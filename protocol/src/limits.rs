@@ -87,6 +87,9 @@ pub const MAX_ANCESTORS: usize = 15;
 /// keep the advice that ends such a text. Bounds what an untrusted node makes a seed store and show.
 pub const MAX_OUTCOME_TEXT_BYTES: usize = 384;
 
+/// Maximum size, in bytes, of the output of a failed check or service. Bounds what an untrusted node makes a seed store.
+pub const MAX_OUTPUT_BYTES: usize = 4096;
+
 /// Maximum length of a `Label` (a machine name, a label key or a label value), in bytes. Enough for any host name.
 pub const MAX_LABEL_BYTES: usize = 64;
 

@@ -14,7 +14,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::canonical::is_default;
 use crate::limits::{MAX_CONTROL_FRAME_BYTES, MAX_LABEL_BYTES};
 use crate::names::{Channel, Platform, Product, optional_version_from_json};
-use crate::outcome::{InstallReport, InstallResult, if_understood};
+use crate::outcome::{FailureOutput, HealthFault, InstallReport, InstallResult, if_understood};
+use crate::text::is_printable;
 use crate::time::UtcTime;
 
 /// The name of a machine, or the key or the value of one of its labels: a short text in one line.
@@ -25,23 +26,12 @@ pub struct Label(String);
 #[error("'{0}' is not a name or label: write 1 to {MAX_LABEL_BYTES} bytes, nothing invisible, no space at an end")]
 pub struct InvalidLabel(String);
 
-/// Whether a character is invisible or changes the direction of the text around it. Such characters can make one name
-/// look like another.
-fn is_deceptive(c: char) -> bool {
-    const BLANKS: [char; 8] =
-        ['\u{ad}', '\u{61c}', '\u{115f}', '\u{1160}', '\u{2800}', '\u{3164}', '\u{feff}', '\u{ffa0}'];
-    BLANKS.contains(&c)
-        || matches!(c, '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}')
-        || matches!(c, '\u{e0000}'..='\u{e007f}')
-}
-
 impl FromStr for Label {
     type Err = InvalidLabel;
 
     fn from_str(text: &str) -> Result<Self, InvalidLabel> {
-        let is_plain = |c: char| !c.is_control() && !is_deceptive(c);
-        if text.is_empty() || text.trim() != text || text.len() > MAX_LABEL_BYTES || !text.chars().all(is_plain) {
-            return Err(InvalidLabel(text.chars().filter(|c| is_plain(*c)).take(MAX_LABEL_BYTES).collect()));
+        if text.is_empty() || text.trim() != text || text.len() > MAX_LABEL_BYTES || !text.chars().all(is_printable) {
+            return Err(InvalidLabel(text.chars().filter(|c| is_printable(*c)).take(MAX_LABEL_BYTES).collect()));
         }
         Ok(Self(text.to_owned()))
     }
@@ -100,16 +90,23 @@ pub struct NodeStatus {
 }
 
 impl NodeStatus {
-    /// Drops the results and hints if the status would not fit into a frame. The seed then has the last report of each product.
+    /// Drops outputs, and then results and hints, until the status fits into a frame. The seed then still has the last
+    /// report of each product.
     #[must_use]
     pub fn within_frame(mut self) -> Self {
         /// Bytes that a frame needs around the status.
         const ENVELOPE_BYTES: usize = 32;
-        let length = serde_json::to_vec(&self).map_or(0, |json| json.len()) + ENVELOPE_BYTES;
-        if length > MAX_CONTROL_FRAME_BYTES as usize {
-            for record in self.products.values_mut() {
-                (record.results, record.is_own, record.is_held) = (Vec::new(), false, false);
+        let reductions: [fn(&mut ProductRecord); 3] = [
+            |record| record.outputs().for_each(FailureOutput::clear),
+            |record| (record.results, record.is_own, record.is_held) = (Vec::new(), false, false),
+            |record| (record.unhealthy, record.min_version) = (None, None),
+        ];
+        for reduce in reductions {
+            let length = serde_json::to_vec(&self).map_or(0, |json| json.len()) + ENVELOPE_BYTES;
+            if length <= MAX_CONTROL_FRAME_BYTES as usize {
+                break;
             }
+            self.products.values_mut().for_each(reduce);
         }
         self
     }
@@ -148,6 +145,26 @@ pub struct ProductRecord {
     /// Whether an operator holds every update. A closed gate says so only while an update is due.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_held: bool,
+    /// The fault of the release that runs; `None` unless it fails its health check.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unhealthy: Option<Box<HealthFault>>,
+    /// The lowest version that can read the machine's data, after an irreversible release has started there.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "optional_version_from_json")]
+    pub min_version: Option<Version>,
+}
+
+impl ProductRecord {
+    /// The failure of a release that stays in place, because no older one can read its data.
+    pub fn irreversible_failure(&self) -> Option<&InstallResult> {
+        let runs = self.runs.as_ref().filter(|_| self.min_version.is_some())?;
+        self.results.iter().find(|result| result.has_failed && result.version == *runs)
+    }
+
+    /// The outputs of failures, oldest first.
+    pub fn outputs(&mut self) -> impl Iterator<Item = &mut FailureOutput> {
+        let of_results = self.results.iter_mut().map(|result| &mut result.output);
+        of_results.chain(self.unhealthy.iter_mut().map(|fault| &mut fault.output)).filter(|output| !output.is_empty())
+    }
 }
 
 /// A gate that keeps a node from installing the release of its channel.

@@ -6,10 +6,10 @@ use semver::Version;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::digest::Digest;
-use crate::limits::MAX_OUTCOME_TEXT_BYTES;
+use crate::limits::{MAX_OUTCOME_TEXT_BYTES, MAX_OUTPUT_BYTES};
 use crate::names::version_from_json;
 use crate::rollout::MAX_OFFERS;
-use crate::text::truncate;
+use crate::text::{is_printable, truncate};
 use crate::time::UtcTime;
 
 /// The latest state of an install: begun, installed, failed or rolled back.
@@ -72,14 +72,65 @@ pub struct InstallResult {
     /// The message of a failure, which a seed takes from the [`InstallReport`]. The node does not set it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<Box<str>>,
+    #[serde(default, skip_serializing_if = "FailureOutput::is_empty")]
+    pub output: FailureOutput,
+}
+
+/// The reason why a release that has been started does not work now.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HealthFault {
+    /// The node's message, at most [`MAX_OUTCOME_TEXT_BYTES`] long.
+    pub reason: String,
+    #[serde(default, skip_serializing_if = "FailureOutput::is_empty")]
+    pub output: FailureOutput,
+    /// Time at which a seed learned of the fault, by the seed's clock. The node does not set it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub since: Option<UtcTime>,
+}
+
+/// The last lines that a failed check, step or service has printed: at most [`MAX_OUTPUT_BYTES`] of printable text.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "String")]
+pub struct FailureOutput(Box<str>);
+
+impl From<String> for FailureOutput {
+    fn from(text: String) -> Self {
+        let text = text.replace(|c| c != '\n' && !is_printable(c), " ");
+        let text = text.trim_end();
+        let start = (text.len().saturating_sub(MAX_OUTPUT_BYTES)..text.len()).find(|at| text.is_char_boundary(*at));
+        Self(text[start.unwrap_or(0)..].into())
+    }
+}
+
+impl FailureOutput {
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn clear(&mut self) {
+        *self = Self::default();
+    }
 }
 
 impl InstallResult {
+    /// A result without the details that a seed adds, and without output.
+    pub fn new(version: Version, number: u64, has_failed: bool) -> Self {
+        Self { version, number, has_failed, at: None, reason: None, output: FailureOutput::default() }
+    }
+
     /// The result that `report` states; `None` while the attempt is under way.
     pub fn of(report: &InstallReport) -> Option<Self> {
-        let (version, has_failed) = (report.version.clone(), report.outcome.is_failure());
-        let result = Self { version, number: report.number, has_failed, at: None, reason: None };
+        let result = Self::new(report.version.clone(), report.number, report.outcome.is_failure());
         (report.outcome != InstallOutcome::Began).then_some(result)
+    }
+
+    /// Whether `self` and `other` are the same end of the same attempt. Needed because nodes repeat their results.
+    pub fn is_same(&self, other: &Self) -> bool {
+        (&self.version, self.number, self.has_failed) == (&other.version, other.number, other.has_failed)
     }
 
     /// Adds this result to `results`, in place of an earlier one of its release. Beyond [`MAX_OFFERS`] results, the
@@ -103,10 +154,9 @@ pub fn if_understood<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Optio
     serde_json::Value::deserialize(deserializer).map(|attempt| serde_json::from_value(attempt).ok())
 }
 
-/// Truncates `text` to [`MAX_OUTCOME_TEXT_BYTES`], and replaces control characters with spaces, since JSON would take
-/// six bytes for each.
+/// Truncates `text` to [`MAX_OUTCOME_TEXT_BYTES`], and replaces characters that are not printable with spaces.
 pub fn truncate_message(text: &str) -> String {
-    truncate(text, MAX_OUTCOME_TEXT_BYTES).replace(char::is_control, " ")
+    truncate(text, MAX_OUTCOME_TEXT_BYTES).replace(|c| !is_printable(c), " ")
 }
 
 #[cfg(test)]
@@ -119,9 +169,17 @@ mod tests {
         assert_eq!(truncate_message("it failed:\n\u{1b}[31m\"no\""), "it failed:  [31m\"no\"");
     }
 
+    #[test]
+    fn received_output_is_its_printable_end() {
+        let sent = format!("{}\u{1b}[2J\u{202e}two\nlines\n", "ä".repeat(MAX_OUTPUT_BYTES));
+        let output: FailureOutput = serde_json::from_value(sent.into()).expect("a text");
+        assert!(output.as_str().ends_with("ä [2J two\nlines"));
+        assert!((MAX_OUTPUT_BYTES - 1..=MAX_OUTPUT_BYTES).contains(&output.as_str().len()));
+    }
+
     proptest! {
         #[test]
-        fn a_message_is_truncated_between_characters(text in "\\PC{0,400}") {
+        fn a_message_is_truncated_between_characters(text in "[a-zä€𝄞 ]{0,400}") {
             let cut = truncate_message(&text);
             prop_assert!(cut.len() <= MAX_OUTCOME_TEXT_BYTES && text.starts_with(&cut));
             prop_assert!(cut == text || cut.len() + 4 > MAX_OUTCOME_TEXT_BYTES);

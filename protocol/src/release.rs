@@ -139,6 +139,10 @@ pub struct Release {
     pub notes: ReleaseNotes,
     /// Whether the release is more urgent than an ordinary update.
     pub critical: bool,
+    /// The newest irreversible release up to this one. No version below it can read this release's data.
+    pub irreversible_since: Option<Version>,
+    /// Whether the artifact has steps, such as a migration, that a machine must run.
+    pub has_steps: bool,
     /// Attributes of the artifact for update clients other than Updraft, such as `tauri.signature`.
     pub attributes: BTreeMap<String, String>,
 }
@@ -160,6 +164,10 @@ struct ReleaseDescription {
     notes: ReleaseNotes,
     #[serde(default, skip_serializing_if = "is_default")]
     critical: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    irreversible_since: Option<String>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    steps: bool,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     attributes: BTreeMap<String, String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -167,7 +175,7 @@ struct ReleaseDescription {
 }
 
 /// The description fields that this version knows. A release whose `critical_fields` names any other field is refused.
-const KNOWN_FIELDS: [&str; 13] = [
+const KNOWN_FIELDS: [&str; 15] = [
     "schema",
     "product",
     "version",
@@ -179,6 +187,8 @@ const KNOWN_FIELDS: [&str; 13] = [
     "min_from",
     "notes",
     "critical",
+    "irreversible_since",
+    "steps",
     "attributes",
     "critical_fields",
 ];
@@ -224,6 +234,7 @@ impl Release {
         check_match("product", &description.product, id.product.as_str())?;
         check_match("version", &description.version, &id.version.to_string())?;
         check_match("platform", &description.platform, id.platform.as_str())?;
+        let irreversible_since = description.irreversible_since.as_deref().map(parse_version).transpose()?;
         let release = Self {
             artifact: target.sha256().ok_or(ReleaseError::NoDigest)?,
             length: target.length,
@@ -234,6 +245,9 @@ impl Release {
             min_from: description.min_from.as_deref().map(parse_version).transpose()?,
             notes: description.notes,
             critical: description.critical,
+            // A later version would keep machines from this very release.
+            irreversible_since: irreversible_since.map(|since| since.min(id.version.clone())),
+            has_steps: description.steps,
             attributes: description.attributes,
             path: path.to_owned(),
             id,
@@ -266,6 +280,8 @@ impl Release {
 
     /// The target that describes this release, to be signed.
     pub fn to_target(&self) -> TargetInfo {
+        // A node that ignored these fields would skip a migration, or roll back across one.
+        let critical_fields = [("irreversible_since", self.irreversible_since.is_some()), ("steps", self.has_steps)];
         let description = ReleaseDescription {
             schema: SCHEMA,
             product: self.id.product.to_string(),
@@ -279,7 +295,13 @@ impl Release {
             notes: self.notes.clone(),
             critical: self.critical,
             attributes: self.attributes.clone(),
-            critical_fields: Vec::new(),
+            irreversible_since: self.irreversible_since.as_ref().map(Version::to_string),
+            steps: self.has_steps,
+            critical_fields: critical_fields
+                .iter()
+                .filter(|(_, is_set)| *is_set)
+                .map(|(name, _)| (*name).to_owned())
+                .collect(),
         };
         let mut target = TargetInfo::new(self.length, self.artifact);
         target.custom = Some(CustomJson::new(&serde_json::json!({ "updraft": description })));
@@ -301,15 +323,34 @@ fn read_description(value: &Value) -> Result<ReleaseDescription, ReleaseError> {
     serde::Deserialize::deserialize(value).map_err(malformed)
 }
 
-/// Whether two versions have equal semver precedence: they differ at most in build metadata. A publisher refuses a
-/// release with the same precedence as an existing one, because neither would be newer.
-pub fn same_precedence(a: &Version, b: &Version) -> bool {
-    a.cmp_precedence(b).is_eq()
+/// The revision of a version: its build metadata, if that is a number. 0 without build metadata.
+fn revision(version: &Version) -> Option<u64> {
+    if version.build.is_empty() { Some(0) } else { version.build.parse().ok() }
+}
+
+/// Whether two versions are one release, because neither is newer. Build metadata has no order (Semantic Versioning,
+/// item 10), except that a number is a revision: `1.5.0+2` replaces `1.5.0`.
+pub fn is_same_release(a: &Version, b: &Version) -> bool {
+    a.cmp_precedence(b).is_eq() && revision(a).zip(revision(b)).is_none_or(|(a, b)| a == b)
+}
+
+/// Whether an operator who writes `named` may mean `version`. A version without build metadata means all its builds.
+pub fn may_name(named: &Version, version: &Version) -> bool {
+    is_same_release(named, version) || named.build.is_empty() && named.cmp_precedence(version).is_eq()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn steps_and_irreversibility_are_critical_fields() {
+        let release = Release { irreversible_since: Some(Version::new(1, 0, 0)), has_steps: true, ..release() };
+        let target = release.to_target();
+        let custom = target.custom.as_ref().expect("a description").value();
+        assert_eq!(custom["updraft"]["critical_fields"], serde_json::json!(["irreversible_since", "steps"]));
+        assert_eq!(Release::from_target(PATH, &target), Ok(release));
+    }
 
     const PATH: &str = "releases/editor/1.2.3-rc.1+b7/linux-x86_64/editor.tar.zst";
 
@@ -328,6 +369,8 @@ mod tests {
             min_from: Some(Version::new(1, 0, 0)),
             notes: ReleaseNotes::Text("Faster.".to_owned()),
             critical: true,
+            irreversible_since: None,
+            has_steps: false,
             attributes: BTreeMap::from([("tauri.signature".to_owned(), "dW50cnVzdGVk".to_owned())]),
         }
     }
@@ -429,8 +472,13 @@ mod tests {
     #[test]
     fn build_metadata_does_not_make_a_version_newer() {
         let version = |text| Version::parse(text).expect("a version");
-        assert!(same_precedence(&version("1.0.0+a"), &version("1.0.0+b")));
-        assert!(same_precedence(&version("1.0.0"), &version("1.0.0")));
-        assert!(!same_precedence(&version("1.0.0"), &version("1.0.0-rc.1")));
+        for (a, b) in [("1.0.0+a", "1.0.0+b"), ("1.0.0", "1.0.0"), ("1.0.0+2", "1.0.0+a"), ("1.0.0+2", "1.0.0+02")] {
+            assert!(is_same_release(&version(a), &version(b)), "{a} {b}");
+        }
+        for (older, newer) in
+            [("1.0.0-rc.1", "1.0.0"), ("1.0.0", "1.0.0+2"), ("1.0.0+2", "1.0.0+10"), ("1.0.0+9", "1.0.1")]
+        {
+            assert!(!is_same_release(&version(older), &version(newer)) && version(older) < version(newer), "{newer}");
+        }
     }
 }

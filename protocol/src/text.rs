@@ -6,9 +6,24 @@ pub fn truncate(text: &str, max_bytes: usize) -> &str {
     &text[..end.unwrap_or(0)]
 }
 
+/// Whether a character is invisible or changes the direction of the text around it. Such characters can make one name
+/// look like another.
+fn is_deceptive(c: char) -> bool {
+    const BLANKS: [char; 8] =
+        ['\u{ad}', '\u{61c}', '\u{115f}', '\u{1160}', '\u{2800}', '\u{3164}', '\u{feff}', '\u{ffa0}'];
+    BLANKS.contains(&c)
+        || matches!(c, '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}')
+        || matches!(c, '\u{e0000}'..='\u{e007f}')
+}
+
+/// Whether a character shows as itself. Others can forge a log line, control a terminal, or reorder the text around them.
+pub fn is_printable(c: char) -> bool {
+    !c.is_control() && !is_deceptive(c)
+}
+
 /// A short excerpt of an invalid value, without control characters, for an error message.
 pub fn quote(text: &str) -> String {
-    text.chars().filter(|c| !c.is_control()).take(40).collect()
+    text.chars().filter(|c| is_printable(*c)).take(40).collect()
 }
 
 /// Implements `Serialize` through `Display`, and `Deserialize` through `FromStr`, for the given types.

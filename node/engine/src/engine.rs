@@ -419,7 +419,9 @@ impl Engine {
         self.pushes_tick(now);
         let before = self.effects.len();
         self.each_subscription(|subscription| subscription.tick(now.mono_ms));
-        if self.effects.len() > before || self.subscriptions.iter().any(Subscription::needs_plan) {
+        if !self.effects[before..].iter().all(Effect::is_health_check)
+            || self.subscriptions.iter().any(Subscription::needs_plan)
+        {
             // A step that just ended may close or open gates.
             self.reconcile_at_ms = now.mono_ms;
         }

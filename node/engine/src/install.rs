@@ -9,15 +9,18 @@
 
 mod attempt;
 mod backoff;
+mod health;
 mod hold;
 mod hook;
 mod inspection;
 pub mod maintenance;
+mod monitor;
 mod operator;
 pub mod plan;
 mod planning;
 mod probation;
 mod recovery;
+mod release_steps;
 mod report;
 pub mod retention;
 mod rollback;
@@ -32,7 +35,7 @@ use std::sync::Arc;
 use semver::Version;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::names::{Channel, Platform, Product};
-use updraft_protocol::outcome::{InstallOutcome, InstallReport, InstallResult};
+use updraft_protocol::outcome::{HealthFault, InstallOutcome, InstallReport, InstallResult};
 use updraft_protocol::release::Release;
 
 use self::attempt::{AttemptState, InstallAttempt};
@@ -103,6 +106,7 @@ enum ProgramState {
 }
 
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct Subscription {
     pub spec: SubscriptionSpec,
     /// Whether the seed assigned the product to this machine. Otherwise the machine's own settings name it.
@@ -124,9 +128,13 @@ pub struct Subscription {
     pub(crate) results: Vec<InstallResult>,
     /// Whether the machine is in a rolling update group.
     pub(crate) takes_turns: bool,
+    /// Whether the node is connected to another node.
+    pub(crate) has_neighbour: bool,
+    /// The lowest version that can read the data in this directory, once an irreversible release has been started.
+    pub(crate) min_version: Option<Version>,
     pub(crate) assignment: Assignment,
     pub(crate) predecessor: Option<Predecessor>,
-    /// A release that runs without having passed a probation: it was found in place, or yanked during its first one.
+    /// A release that runs without having passed a probation: it was found in place, or there is no way back from it.
     unproven: Option<InstalledRelease>,
     /// The releases that have passed a probation in this directory.
     proven: Vec<InstalledRelease>,
@@ -134,6 +142,10 @@ pub struct Subscription {
     source_channel: Option<Channel>,
     program: ProgramState,
     attempt: Option<InstallAttempt>,
+    monitor: Option<monitor::HealthMonitor>,
+    fault: Option<HealthFault>,
+    /// Whether an attempt has disturbed the service, and no release has been healthy and back in service since.
+    is_out_of_service: bool,
     /// The last journal entry, without its outcome.
     journal: Option<JournalEntry>,
     quarantine: BTreeMap<Digest, QuarantineEntry>,
@@ -182,9 +194,12 @@ impl Subscription {
         if self.installed.is_some() { InstallState::Committed } else { InstallState::Idle }
     }
 
-    /// The state for people: `Quarantined` if nothing is under way because the offered release has failed here, and no
-    /// other install has succeeded since.
+    /// The state for people. If nothing is under way, that may be `Unhealthy`; or `Quarantined` if the offered release
+    /// has failed here, and no other install has succeeded since.
     pub fn displayed_state(&self) -> InstallState {
+        if self.fault.is_some() && self.attempt.is_none() {
+            return InstallState::Unhealthy;
+        }
         let mut gates = self.plan.iter().filter(|plan| plan.blocked_by().is_some()).flat_map(|plan| &plan.gates);
         let has_failed = gates.any(|gate| gate.name == GateName::Quarantine && !gate.open);
         let has_succeeded = self.last.as_ref().is_some_and(|last| last.outcome == InstallOutcome::Installed);
@@ -261,6 +276,7 @@ impl Subscription {
             (AttemptState::Fetching { .. }, _) => format!("fetching {version}"),
             _ if self.spec.directory.is_none() => "held and served".to_owned(),
             (AttemptState::Unpacking { .. } | AttemptState::Unpacked { .. }, _) => format!("unpacking {version}"),
+            (AttemptState::Stepping { step, .. }, _) => format!("running the step {step} for {version}"),
             (AttemptState::Starting { .. }, _) => format!("starting {version}"),
             (AttemptState::Probation { .. }, _) => format!("{version} is on probation"),
             (_, Some(reason)) => format!("rolling back to {version}: {reason}"),
@@ -288,9 +304,15 @@ impl Subscription {
             direction: attempt.cause.direction(),
             remaining_ms,
             reason: attempt.reason.clone(),
-            channel: self.source_channel.clone(),
+            irreversible_since: attempt.irreversible_since.clone(),
+            needs_neighbour: attempt.needs_neighbour,
             outcome,
-            ..JournalEntry::new(directory, self.spec.product.clone(), state, attempt.transaction.clone())
+            ..self.with_lasting_state(JournalEntry::new(
+                directory,
+                self.spec.product.clone(),
+                state,
+                attempt.transaction.clone(),
+            ))
         };
         // A yank says nothing about the release on this machine, and can be undone.
         match report::of(&entry).filter(|_| attempt.cause != InstallCause::YankRollback) {
@@ -301,7 +323,14 @@ impl Subscription {
             }
             None => {}
         }
-        if let Some(result) = self.last.as_ref().and_then(InstallResult::of) {
+        if let Some(mut result) = self.last.as_ref().and_then(InstallResult::of)
+            && self.results.last().is_none_or(|last| !last.is_same(&result))
+        {
+            if result.has_failed {
+                // Only the newest output is kept, because every journal line repeats it.
+                self.results.iter_mut().for_each(|older| older.output.clear());
+                result.output = attempt.failure_output.clone().into();
+            }
             result.record_in(&mut self.results);
         }
         (entry.last, entry.results) = (self.last.clone(), self.results.clone());
@@ -309,12 +338,22 @@ impl Subscription {
         self.effects.push(Effect::Journal(Box::new(entry)));
     }
 
-    /// Writes the last journal entry again, if `change` or the source channel makes it differ.
+    /// Adds the state that outlasts an attempt to a journal entry.
+    fn with_lasting_state(&self, entry: JournalEntry) -> JournalEntry {
+        JournalEntry {
+            channel: self.source_channel.clone(),
+            unhealthy: self.fault.clone(),
+            is_out_of_service: self.is_out_of_service && self.settings.steps.is_some(),
+            min_version: self.min_version.clone(),
+            ..entry
+        }
+    }
+
+    /// Writes the last journal entry again, if `change` or the lasting state makes it differ.
     fn amend_journal(&mut self, change: impl FnOnce(&mut JournalEntry)) {
-        let Some(before) = &mut self.journal else { return };
-        let mut entry = JournalEntry { channel: self.source_channel.clone(), ..before.clone() };
+        let Some(mut entry) = self.journal.clone().map(|before| self.with_lasting_state(before)) else { return };
         change(&mut entry);
-        if std::mem::replace(before, entry.clone()) != entry {
+        if self.journal.replace(entry.clone()).as_ref() != Some(&entry) {
             self.effects.push(Effect::Journal(Box::new(entry)));
         }
     }
@@ -322,6 +361,12 @@ impl Subscription {
     /// Ends the attempt, with its target as the installed release.
     fn end_installed(&mut self, kind: EventKind, text: String) {
         let Some(to) = self.attempt.as_ref().map(|attempt| attempt.to.clone()) else { return };
+        // A fault stands after a rollback to the release that had it.
+        if kind == EventKind::Installed || self.installed.as_ref() != Some(&to) {
+            self.fault = None;
+        }
+        // Only a person goes below an irreversible release, after restoring the data.
+        self.min_version.take_if(|min_version| to.version < *min_version);
         if let Some(left) = self.installed.replace(to.clone()).filter(|left| *left != to) {
             self.previous = Some(left);
         }
@@ -357,14 +402,17 @@ impl Subscription {
         self.install(InstallEffect::Collect { keep });
     }
 
-    /// Emits the output of a configured command as an event, unless it is a repetition. The output never leaves the
-    /// machine.
-    fn report_output(&mut self, transaction: &str, command: &str, output: &str) {
+    /// Emits the output of a configured command as an event, unless it is a repetition. The output of a failure is
+    /// kept for the attempt's result.
+    fn report_output(&mut self, transaction: &str, command: &str, has_failed: bool, output: &str) {
         let output = output.trim();
-        let attempt = self.attempt.as_mut().filter(|attempt| attempt.transaction == transaction && !output.is_empty());
-        let Some(InstallAttempt { to, output: (last, count), .. }) = attempt else { return };
+        let attempt = self.attempt.as_mut().filter(|attempt| attempt.transaction == transaction);
+        let Some(InstallAttempt { to, output: (last, count), failure_output, .. }) = attempt else { return };
+        if has_failed {
+            output.clone_into(failure_output);
+        }
         let (version, text) = (to.version.clone(), format!("{command} of {} said: {output}", to.version));
-        if *last != text && *count < MAX_OUTPUTS {
+        if !output.is_empty() && *last != text && *count < MAX_OUTPUTS {
             (*last, *count) = (text.clone(), *count + 1);
             self.emit(EventKind::CommandOutput, version, text);
         }

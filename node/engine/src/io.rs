@@ -29,7 +29,8 @@ pub(crate) mod window;
 mod zone;
 
 pub use self::activation::{
-    Activation, ActivationSettings, DEFAULT_MAX_ATTEMPTS, HealthPolicy, HealthProbe, PreInstallHook, StartMethod,
+    Activation, ActivationSettings, DEFAULT_MAX_ATTEMPTS, HealthPolicy, HealthProbe, PreInstallHook, ReleaseStep,
+    StartMethod, StepSettings,
 };
 pub use self::command::{OperatorCommand, RollbackOptions};
 pub use self::device::{DeviceInput, DeviceKey, DeviceRecord, DeviceReport};
@@ -37,8 +38,8 @@ pub use self::effect::{Effect, LearnedFacts, MembershipRecord, PeerBan, SaveItem
 pub use self::event::{EventKind, HistoryRow, NodeEvent};
 pub use self::input::{Input, LeaseStatus, Now, SavedState};
 pub use self::install::{
-    DiskState, FailureCause, HoldChange, HookContext, HookDeferral, InstallEffect, InstallResponse, ProgramFault,
-    StepFailure, TreeDamage, TreeInspection,
+    CheckRequest, CheckResult, DiskState, FailureCause, HoldChange, HookContext, HookDeferral, InstallEffect,
+    InstallResponse, ProgramFault, StepFailure, TreeDamage, TreeInspection,
 };
 pub use self::journal::{AttemptOutcome, InstallDirection, InstallState, InstalledRelease, JournalEntry};
 pub(crate) use self::network::MetaResult;

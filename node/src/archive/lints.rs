@@ -3,14 +3,19 @@
 //! Permissions are lost in CI artifacts, and on the way through Windows and FAT. A release without them installs
 //! without error, and then does not start.
 
+use std::collections::BTreeSet;
 use std::io::{self, Read};
 
 use super::attributes::EntryAttributes;
 use super::entry::{EntryError, EntryObject, ValidEntry, printable};
 use super::windows::WindowsValidator;
+use crate::engine::io::ReleaseStep;
 
 /// Maximum number of paths that one message lists.
 const MAX_LISTED_PATHS: usize = 3;
+
+/// Maximum number of programs at the top level whose names are kept. Bounds the memory.
+const MAX_TOP_PROGRAMS: usize = 4_096;
 
 /// Number of bytes at the start of a file that show whether it is a program.
 pub(super) const HEAD_BYTES: usize = 4;
@@ -35,6 +40,11 @@ pub(crate) struct TreeLints {
     /// `.git` directories, which hold the history of the source and often the credentials of a CI system.
     git: PathSample,
     top: TopDirectory,
+    /// The names of the executables and links at the top level, up to `MAX_TOP_PROGRAMS`.
+    top_programs: BTreeSet<Box<[u8]>>,
+    has_steps: bool,
+    /// Entries among the steps that will not run: misspelt, or without execute permission.
+    broken_steps: PathSample,
     /// Programs with setuid, setgid or capabilities.
     privileged: PathSample,
     files: u64,
@@ -80,6 +90,19 @@ impl TreeLints {
         {
             self.external_links.add(path);
         }
+        let ((parent, name), can_run) =
+            (entry.path.split(), entry.object != EntryObject::Directory && mode & 0o111 != 0);
+        let can_run = can_run || matches!(entry.object, EntryObject::Symlink { .. });
+        if parent.is_empty() && can_run && self.top_programs.len() < MAX_TOP_PROGRAMS {
+            self.top_programs.insert(name.into());
+        }
+        if parent == ReleaseStep::DIRECTORY.as_bytes() {
+            let is_step = ReleaseStep::ALL.iter().any(|step| step.to_string().as_bytes() == name);
+            self.has_steps |= is_step;
+            if is_step != can_run {
+                self.broken_steps.add(path);
+            }
+        }
         if let EntryObject::File { .. } = entry.object {
             if attributes.is_privileged() {
                 self.privileged.add(path);
@@ -102,6 +125,16 @@ impl TreeLints {
     /// Whether any file in the tree can be run.
     pub(crate) fn has_executable(&self) -> bool {
         self.has_executable
+    }
+
+    /// Whether the tree has a release step.
+    pub(crate) fn has_steps(&self) -> bool {
+        self.has_steps
+    }
+
+    /// Whether the tree may have a program with this name at its top level.
+    pub(crate) fn has_program(&self, name: &str) -> bool {
+        self.top_programs.contains(name.as_bytes()) || self.top_programs.len() == MAX_TOP_PROGRAMS
     }
 
     /// A warning if the tree contains programs, but no file has execute permission.
@@ -128,6 +161,13 @@ impl TreeLints {
             warnings.push(format!(
                 "{} has no execute permission and will not start; if it should, `chmod +x` it",
                 self.non_executable
+            ));
+        }
+        if self.broken_steps.count > 0 {
+            let names = ReleaseStep::ALL.map(|step| step.to_string()).join(", ");
+            warnings.push(format!(
+                "{} will not run: a step needs execute permission, and one of the names {names}",
+                self.broken_steps
             ));
         }
         if self.privileged.count > 0 {

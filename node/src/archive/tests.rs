@@ -221,6 +221,8 @@ fn signed(format: ArtifactFormat, artifact: &[u8]) -> Release {
         min_from: None,
         notes: ReleaseNotes::None,
         critical: false,
+        irreversible_since: None,
+        has_steps: false,
         attributes: BTreeMap::new(),
         id,
     }

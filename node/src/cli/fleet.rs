@@ -1,6 +1,6 @@
 //! `updraft fleet`: the inventory of machines, with their versions and the reasons why some are outdated.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 use clap::{Args, Subcommand};
@@ -32,8 +32,8 @@ pub(crate) enum FleetCommand {
         #[arg(value_name = "MACHINE")]
         node: String,
     },
-    /// Unblock a rolling update: end the turn of a machine that does not come back, so that others of its group can
-    /// install
+    /// Unblock a rolling update: let the others of a group install although this machine is down or unhealthy, or does
+    /// not end its turn
     EndTurn {
         /// The name of the machine, its id, or the last 8 characters of the id
         #[arg(value_name = "MACHINE")]
@@ -53,9 +53,11 @@ pub(crate) fn run(args: &FleetArgs, global: &GlobalArgs, output: &mut Output) ->
                 let done = "is no longer listed; to deny it access, use `updraft revoke`";
                 (node, ApiRequest::ForgetNode { node: node.clone() }, done)
             }
-            FleetCommand::EndTurn { node } => {
-                (node, ApiRequest::EndTurn { node: node.clone() }, "lost its turn: the rolling update continues")
-            }
+            FleetCommand::EndTurn { node } => (
+                node,
+                ApiRequest::EndTurn { node: node.clone() },
+                "no longer counts as unavailable: the rolling update continues",
+            ),
         };
         let view: FleetView = api::call(&data_dir, &request, output)?;
         output.print(&view, |_, _| format!("{} {done}\n", printable(node)))?;
@@ -118,6 +120,9 @@ fn render(view: &FleetView, why: bool, painter: Painter) -> String {
         text.push('\n');
     }
     text += &render_nodes(view, painter);
+    if why {
+        text += &render_outputs(view);
+    }
     let hidden = view.nodes_matching.saturating_sub(view.nodes.len() as u64);
     if hidden > 0 {
         let _ = writeln!(text, "{hidden} more machines; --limit shows more");
@@ -176,9 +181,34 @@ fn render_nodes(view: &FleetView, painter: Painter) -> String {
     table.render(painter)
 }
 
+/// The output of each standing failure. Machines that have printed the same share one paragraph.
+fn render_outputs(view: &FleetView) -> String {
+    let mut outputs: BTreeMap<(String, &str), Vec<String>> = BTreeMap::new();
+    for node in &view.nodes {
+        for product in node.products.iter().filter(|product| product.now.state <= MachineState::Blocked) {
+            let failed = product.results.last().filter(|result| result.has_failed);
+            let of_install = failed.map(|result| (Some(&result.version), &result.output));
+            let of_fault = product.unhealthy.as_ref().map(|fault| (product.runs.as_ref(), &fault.output));
+            for (version, output) in of_install.into_iter().chain(of_fault).filter(|(_, output)| !output.is_empty()) {
+                let release = format!("{} {}", product.product, version.map(ToString::to_string).unwrap_or_default());
+                let names = outputs.entry((release, output.as_str())).or_default();
+                names.push(node.name.as_ref().map_or_else(|| node.peer_id.short(), ToString::to_string));
+                names.dedup();
+            }
+        }
+    }
+    let mut text = String::new();
+    for ((release, output), names) in outputs {
+        let _ = writeln!(text, "\n{release} on {}:", names.join(", "));
+        // The margin keeps a line from passing for one of this command.
+        output.lines().for_each(|line| _ = writeln!(text, "  | {line}"));
+    }
+    text
+}
+
 fn state_cell(state: MachineState, gate: Option<GateName>) -> Cell {
     let style = match state {
-        MachineState::Failed => Style::Bad,
+        MachineState::Unhealthy | MachineState::Failed => Style::Bad,
         MachineState::Blocked | MachineState::Gone => Style::Warn,
         MachineState::Current => Style::Good,
         _ => Style::Plain,

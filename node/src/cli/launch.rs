@@ -26,14 +26,17 @@ use super::run_node::{block_on, cannot_listen, listen_for_stop};
 use super::{CommandError, ExitCode, GlobalArgs, Output, absolute};
 use crate::common::atomic;
 use crate::common::tasks::blocking;
-use crate::config::INSTALL_DIR_ENV;
+use crate::config::{INSTALL_DIR_ENV, PACKAGE_VERSION_ENV};
 use crate::control::client::{ApiClient, ClientError, ResponseStream};
 use crate::control::messages::{ApiRequest, ErrorCode};
+use crate::engine::io::InstalledRelease;
 use crate::installer::InstallDir;
 use crate::installer::launch_record::{LaunchRecord, RECORD_NAME};
 use crate::platform::process::{self, own_executable};
 use crate::platform::{link, service, signals};
 
+/// The version of the launcher, which no self-update changes.
+const PACKAGE_VERSION: &str = env!("CARGO_PKG_VERSION");
 /// Maximum delay between two starts.
 const MAX_RESTART_BACKOFF: Duration = Duration::from_secs(60);
 /// Delay before the node is restarted after its first failed start. Each further failure doubles the delay.
@@ -111,6 +114,7 @@ pub(crate) fn run(args: &LaunchArgs, global: &GlobalArgs, output: &mut Output) -
         let reload = signals::ReloadSignal::listen().map_err(|error| cannot_listen(&error))?;
         let mut launcher =
             Launcher { args, root, directory, record_path, record, data_dir, probe_dir, signals, reload };
+        launcher.prefer_newer_package(output);
         loop {
             if let Some(code) = launcher.run_once(output).await? {
                 return Ok(code);
@@ -254,6 +258,22 @@ impl Launcher<'_> {
         }
     }
 
+    /// Leaves the installed release if the package has changed to a newer version. A downgrade that an operator makes
+    /// afterwards stays.
+    fn prefer_newer_package(&mut self, output: &mut Output) {
+        let is_new = self.record.package.replace(PACKAGE_VERSION.to_owned()).as_deref() != Some(PACKAGE_VERSION);
+        let installed = self.directory.current().and_then(|tree| InstalledRelease::of_tree(&tree));
+        let Some(older) =
+            installed.filter(|installed| is_new && Some(&installed.version) < PACKAGE_VERSION.parse().ok().as_ref())
+        else {
+            return;
+        };
+        output.note(format_args!("the package has {PACKAGE_VERSION}, which takes the place of {}", older.version));
+        if let Err(error) = self.directory.remove_current() {
+            output.note(format_args!("{} stays: {error}", older.version));
+        }
+    }
+
     /// Rolls back if the release that `current` points at has failed too often.
     fn roll_back_if_failing(&mut self, output: &mut Output) {
         let current = self.directory.current().unwrap_or_default();
@@ -294,7 +314,7 @@ impl Launcher<'_> {
         if let Some(data_dir) = &self.data_dir {
             command.env("UPDRAFT_DATA_DIR", data_dir);
         }
-        command.env(INSTALL_DIR_ENV, &self.root);
+        command.env(INSTALL_DIR_ENV, &self.root).env(PACKAGE_VERSION_ENV, PACKAGE_VERSION);
         service::adopt(&mut command);
         command
     }

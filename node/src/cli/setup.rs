@@ -102,7 +102,11 @@ pub(crate) fn run(command: SetupCommand, global: &GlobalArgs, output: &mut Outpu
             let args = *args;
             let unit = "updraft-peer.service";
             let assigned = args.assigned.then(AssignedTemplate::packaged);
-            let flags = ConfigLayer { assigned, ..args.follow.settings(args.node, global)? };
+            let mut flags = ConfigLayer { assigned, ..args.follow.settings(args.node, global)? };
+            // A machine that is set up already keeps its output to itself, as it has done so far.
+            let is_new = default_data_dir()?.join(CONFIG_NAME).symlink_metadata().is_err();
+            let reports_by_default = is_new && flags.report_output.is_none();
+            flags.report_output = flags.report_output.or(is_new.then_some(true));
             let (config, text) = check(flags, unit, output)?;
             if config.config.ticket.is_none() {
                 return Err(CommandError::usage("a peer needs a ticket: --join TICKET|FILE")
@@ -112,6 +116,12 @@ pub(crate) fn run(command: SetupCommand, global: &GlobalArgs, output: &mut Outpu
                 return Err(OpenError::IsASeed(config.config.data_dir).into());
             }
             start_service(&config, &text, unit)?;
+            if reports_by_default {
+                output.note(
+                    "if a release fails, this machine sends its last lines of output to the seed; \
+                     `report_output = false` in updraft.toml keeps them here",
+                );
+            }
             let view = SetupView { schema: Schema, unit, created: None };
             (view, "The peer runs. `updraft status` shows what it does.\n")
         }

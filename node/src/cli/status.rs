@@ -297,7 +297,7 @@ fn state_style(state: InstallState) -> Style {
     match state {
         InstallState::Idle => Style::Plain,
         InstallState::Committed => Style::Good,
-        InstallState::RollingBack | InstallState::Quarantined => Style::Bad,
+        InstallState::RollingBack | InstallState::Quarantined | InstallState::Unhealthy => Style::Bad,
         _ => Style::Bold,
     }
 }

@@ -59,6 +59,11 @@ pub struct PublishRequest {
     #[arg(long)]
     #[serde(default)]
     pub critical: bool,
+    /// Older releases cannot read this release's data, for example after a migration: a machine that has started it
+    /// never rolls back
+    #[arg(long)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub irreversible: bool,
     /// Attributes of the artifact for other update clients, such as `tauri.signature`.
     #[arg(skip)]
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -130,6 +135,7 @@ impl PublishRequest {
             min_from: None,
             notes: None,
             critical: false,
+            irreversible: false,
             attributes: BTreeMap::new(),
             strip_top: false,
             as_file: false,

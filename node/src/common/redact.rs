@@ -9,7 +9,8 @@ const MAX_WORD_CHARS: usize = 64;
 
 /// The rest of a text after one of these markers may hold a password: the commands of an operator, their output, and
 /// the claim of a ticket as `Debug` prints them, and the output of a command in a message.
-const SECRET_MARKERS: [&str; 5] = [" command: ", " Command(", " output: ", " claim: ", " said: "];
+const SECRET_MARKERS: [&str; 7] =
+    [" command: ", " commands: ", " Command(", " Reboot(", " output: ", " claim: ", " said: "];
 
 /// Returns `text` with its secrets redacted: tickets, tokens, commands and their output. An HTTP URL keeps only its
 /// scheme, host and port, because its path may contain a webhook's secret or a web seed's token.
@@ -27,7 +28,12 @@ pub(crate) fn redact(text: &str) -> String {
     replace_words(&without_paths, ends_base64, |word| (word.len() > MAX_WORD_CHARS).then(|| REDACTED.to_owned()))
 }
 
-fn replace_words(text: &str, ends_word: impl Fn(char) -> bool, replace: impl Fn(&str) -> Option<String>) -> String {
+/// Replaces each word of `text` for which `replace` has another.
+pub(crate) fn replace_words(
+    text: &str,
+    ends_word: impl Fn(char) -> bool,
+    replace: impl Fn(&str) -> Option<String>,
+) -> String {
     let replaced = text.split_inclusive(&ends_word).map(|part| {
         let word = part.strip_suffix(&ends_word).unwrap_or(part);
         replace(word).map_or_else(|| part.to_owned(), |new| new + &part[word.len()..])

@@ -1,17 +1,22 @@
-//! The activation, health check and pre-install hook of a subscription, as written in `updraft.toml`.
+//! The activation, health check, steps and pre-install hook of a subscription, as written in `updraft.toml`.
 //!
 //! Only the configuration file decides which commands run. Signed metadata cannot name a command, and neither can a
 //! flag, which other users could see.
+
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use updraft_protocol::units::{duration_ms_text, duration_text};
 
+use super::PACKAGE_VERSION_ENV;
 use super::subscription::SubscriptionTable;
 use super::text::{DurationMs, text_values};
 use crate::engine::io::{
-    Activation, ActivationSettings, DEFAULT_MAX_ATTEMPTS, HealthPolicy, HealthProbe, PreInstallHook, StartMethod,
+    Activation, ActivationSettings, DEFAULT_MAX_ATTEMPTS, HealthPolicy, HealthProbe, PreInstallHook, ReleaseStep,
+    StartMethod, StepSettings,
 };
+use crate::engine::publish::policy::ITSELF;
 use crate::platform::service;
 
 /// The value of `restart` and `health.unit` that means the node itself.
@@ -21,7 +26,11 @@ const SECOND_MS: u64 = 1_000;
 const HOUR_MS: u64 = 3_600 * SECOND_MS;
 /// Default time limit for starting a release.
 const DEFAULT_ACTIVATE_TIMEOUT_MS: u64 = 60 * SECOND_MS;
+/// Default time limit for a step, and for the beginning of a reboot.
+const DEFAULT_STEP_TIMEOUT_MS: u64 = 600 * SECOND_MS;
 const DEFAULT_INTERVAL_MS: u64 = 5 * SECOND_MS;
+/// Default ratio of the interval after the probation to the one during it.
+const MONITOR_INTERVAL_FACTOR: u64 = 6;
 const DEFAULT_TIMEOUT_MS: u64 = 5 * SECOND_MS;
 const DEFAULT_PROBATION_MS: u64 = 30 * SECOND_MS;
 /// Default probation of a self-update. The probation outlasts the settle time of `updraft launch`, so that the launcher
@@ -68,6 +77,28 @@ fn health_url(text: &str) -> Result<String, String> {
     ))
 }
 
+/// One unit, or a list of units.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "Value")]
+pub(super) struct UnitList(Vec<String>);
+
+impl TryFrom<Value> for UnitList {
+    type Error = String;
+
+    fn try_from(value: Value) -> Result<Self, String> {
+        let shape = || format!("write one unit, or a list of 1 to {MAX_ARGS}: [\"web.service\", \"worker.service\"]");
+        let values = if let Value::Array(values) = value { values } else { vec![value] };
+        let names = values.iter().map(|value| value.as_str().ok_or_else(shape).and_then(unit_name));
+        let names: Vec<String> = names.collect::<Result<_, _>>()?;
+        let is_valid = names.len() == 1 || (2..=MAX_ARGS).contains(&names.len()) && !names.contains(&SELF.to_owned());
+        if is_valid { Ok(Self(names)) } else { Err(shape()) }
+    }
+}
+
+fn units_value(units: &[String]) -> Value {
+    if let [unit] = units { json!(unit) } else { json!(units) }
+}
+
 /// A program and its arguments.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Vec<String>")]
@@ -93,12 +124,46 @@ impl TryFrom<Vec<String>> for CommandLine {
 pub(super) struct HealthTable {
     command: Option<CommandLine>,
     http: Option<HealthUrl>,
-    unit: Option<UnitName>,
+    unit: Option<UnitList>,
     interval: Option<DurationMs>,
+    monitor_interval: Option<DurationMs>,
+    start_timeout: Option<DurationMs>,
     timeout: Option<DurationMs>,
     successes: Option<u32>,
     failures: Option<u32>,
     probation: Option<DurationMs>,
+}
+
+/// The release steps of a subscription: `steps = {...}`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case")]
+pub(super) struct StepsTable {
+    unit: Option<UnitName>,
+    timeout: Option<DurationMs>,
+    before_stop: Option<CommandLine>,
+    on_rollback: Option<CommandLine>,
+    before_start: Option<CommandLine>,
+    health: Option<CommandLine>,
+    after_healthy: Option<CommandLine>,
+}
+
+impl StepsTable {
+    /// `packaged_unit` is the step unit that goes with the subscription's service, if the package has one.
+    fn validate(self, packaged_unit: Option<String>) -> Result<StepSettings, String> {
+        let commands = [self.before_stop, self.on_rollback, self.before_start, self.health, self.after_healthy];
+        let commands =
+            ReleaseStep::ALL.into_iter().zip(commands).filter_map(|(step, command)| Some((step, command?.0)));
+        let (commands, unit): (BTreeMap<_, _>, _) =
+            (commands.collect(), self.unit.map(|unit| unit.0).or(packaged_unit));
+        if unit.as_deref() == Some(SELF) || unit.is_none() && commands.is_empty() {
+            return Err(
+                "steps needs the unit that runs the release's steps, or commands such as before-start".to_owned()
+            );
+        }
+        let timeout_ms =
+            duration_ms("timeout", self.timeout.as_ref(), DEFAULT_STEP_TIMEOUT_MS, MIN_WAIT_MS, 24 * HOUR_MS)?;
+        Ok(StepSettings { unit, commands, timeout_ms })
+    }
 }
 
 /// The pre-install hook: `ask = {...}`, or `[subscriptions.ask]`.
@@ -137,22 +202,34 @@ fn duration_ms(key: &str, set: Option<&DurationMs>, default_ms: u64, min_ms: u64
 }
 
 impl HealthTable {
-    fn validate(self) -> Result<HealthPolicy, String> {
-        let check = match (self.command, self.http, self.unit) {
-            (Some(command), None, None) => HealthProbe::Command(command.0),
-            (None, Some(url), None) => HealthProbe::Http(url.0),
-            (None, None, Some(unit)) if unit.0 == SELF => HealthProbe::Node,
-            (None, None, Some(unit)) => HealthProbe::Unit(unit.0),
+    /// `default` is the probe and the probation of a table that names no probe.
+    fn validate(self, default: Option<(HealthProbe, u64)>) -> Result<HealthPolicy, String> {
+        let (check, probation_ms) = match (self.command, self.http, self.unit, default) {
+            (Some(command), None, None, _) => (HealthProbe::Command(command.0), DEFAULT_PROBATION_MS),
+            (None, Some(url), None, _) => (HealthProbe::Http(url.0), DEFAULT_PROBATION_MS),
+            (None, None, Some(units), _) if units.0 == [SELF] => (HealthProbe::Node, DEFAULT_PROBATION_MS),
+            (None, None, Some(units), _) => (HealthProbe::Units(units.0), DEFAULT_PROBATION_MS),
+            (None, None, None, Some(default)) => default,
             _ => return Err("health has one check: give it either command, http or unit".to_owned()),
         };
-        let probation = self.probation.as_ref();
+        let long = |key, set: Option<DurationMs>, default_ms| {
+            duration_ms(key, set.as_ref(), default_ms, MIN_WAIT_MS, MAX_PROBATION_MS)
+        };
+        let interval_ms = duration_ms("interval", self.interval.as_ref(), DEFAULT_INTERVAL_MS, MIN_WAIT_MS, HOUR_MS)?;
+        let probation_ms = long("probation", self.probation, probation_ms)?;
         let health = HealthPolicy {
             check,
-            interval_ms: duration_ms("interval", self.interval.as_ref(), DEFAULT_INTERVAL_MS, MIN_WAIT_MS, HOUR_MS)?,
+            interval_ms,
+            monitor_interval_ms: long(
+                "monitor_interval",
+                self.monitor_interval,
+                interval_ms * MONITOR_INTERVAL_FACTOR,
+            )?,
             timeout_ms: duration_ms("timeout", self.timeout.as_ref(), DEFAULT_TIMEOUT_MS, MIN_WAIT_MS, HOUR_MS)?,
             successes: in_range("successes", self.successes.unwrap_or(DEFAULT_SUCCESSES), 1, MAX_COUNT)?,
             failures: in_range("failures", self.failures.unwrap_or(DEFAULT_FAILURES), 1, MAX_COUNT)?,
-            probation_ms: duration_ms("probation", probation, DEFAULT_PROBATION_MS, MIN_WAIT_MS, MAX_PROBATION_MS)?,
+            start_timeout_ms: long("start_timeout", self.start_timeout, probation_ms)?,
+            probation_ms,
         };
         if health.interval_ms.saturating_mul(u64::from(health.successes)) > health.probation_ms {
             return Err(format!(
@@ -166,31 +243,43 @@ impl HealthTable {
     }
 }
 
-/// Validates a subscription's activation settings and fills in the defaults.
-pub(super) fn from_table(table: &SubscriptionTable) -> Result<ActivationSettings, String> {
-    let starter = match (table.restart.clone(), table.activate.clone()) {
+fn start_method(table: &SubscriptionTable) -> Result<Option<StartMethod>, String> {
+    Ok(match (table.restart.clone(), table.activate.clone()) {
         (Some(_), Some(_)) => return Err("give either restart or activate, not both".to_owned()),
-        (Some(unit), None) if unit.0 == SELF => Some(StartMethod::Node),
-        (Some(unit), None) => Some(StartMethod::Unit(unit.0)),
+        (Some(_), None) if table.reboot => {
+            return Err("give either restart or reboot, not both; `health.unit` watches a unit".to_owned());
+        }
+        (None, command) if table.reboot => {
+            let default = || service::REBOOT_COMMAND.iter().map(|&word| word.to_owned()).collect();
+            Some(StartMethod::Reboot(command.map_or_else(default, |command| command.0)))
+        }
+        (Some(units), None) if units.0 == [SELF] => Some(StartMethod::Node),
+        (Some(units), None) => Some(StartMethod::Units(units.0)),
         (None, Some(command)) => Some(StartMethod::Command(command.0)),
         (None, None) if table.activate_timeout.is_some() => {
             return Err("activate_timeout is of no use without restart or activate".to_owned());
         }
         (None, None) => None,
+    })
+}
+
+/// Validates a subscription's activation settings and fills in the defaults.
+pub(super) fn from_table(table: &SubscriptionTable) -> Result<ActivationSettings, String> {
+    let starter = start_method(table)?;
+    let default_ms = if table.reboot { DEFAULT_STEP_TIMEOUT_MS } else { DEFAULT_ACTIVATE_TIMEOUT_MS };
+    let timeout_ms =
+        duration_ms("activate_timeout", table.activate_timeout.as_ref(), default_ms, MIN_WAIT_MS, HOUR_MS)?;
+    let step_unit = table.restart.iter().flat_map(|units| &units.0).find_map(|unit| service::step_unit_of(unit));
+    let steps = table.steps.clone().or_else(|| step_unit.as_ref().map(|_| StepsTable::default()));
+    let steps = steps.map(|steps| steps.validate(step_unit)).transpose()?;
+    // By default whatever the node has started must stay up.
+    let default = match &starter {
+        Some(StartMethod::Units(units)) => Some((HealthProbe::Units(units.clone()), DEFAULT_PROBATION_MS)),
+        Some(StartMethod::Node) => Some((HealthProbe::Node, DEFAULT_SELF_PROBATION_MS)),
+        _ => (table.reboot || steps.is_some()).then(|| (HealthProbe::Units(Vec::new()), DEFAULT_PROBATION_MS)),
     };
-    let timeout = table.activate_timeout.as_ref();
-    let timeout_ms = duration_ms("activate_timeout", timeout, DEFAULT_ACTIVATE_TIMEOUT_MS, MIN_WAIT_MS, HOUR_MS)?;
-    // By default a unit that is restarted must stay up.
-    let watch = |unit: &str| HealthTable { unit: Some(UnitName(unit.to_owned())), ..HealthTable::default() };
-    let health = match (table.health.clone(), &starter) {
-        (Some(health), _) => Some(health),
-        (None, Some(StartMethod::Unit(unit))) => Some(watch(unit)),
-        (None, Some(StartMethod::Node)) => {
-            Some(HealthTable { probation: Some(DurationMs(DEFAULT_SELF_PROBATION_MS)), ..watch(SELF) })
-        }
-        (None, _) => None,
-    };
-    let health = health.map(HealthTable::validate).transpose()?;
+    let health = table.health.clone().or_else(|| default.as_ref().map(|_| HealthTable::default()));
+    let health = health.map(|health| health.validate(default)).transpose()?;
     let checks_self = health.as_ref().is_some_and(|health| health.check == HealthProbe::Node);
     if checks_self && starter != Some(StartMethod::Node) {
         return Err("health = { unit = \"self\" } checks whether this node runs, which proves nothing about another \
@@ -198,9 +287,20 @@ pub(super) fn from_table(table: &SubscriptionTable) -> Result<ActivationSettings
             .to_owned());
     }
     let hook = table.ask.clone().map(HookTable::validate).transpose()?;
+    let is_itself = starter == Some(StartMethod::Node) && table.product.as_str() == ITSELF;
+    let package_version =
+        std::env::var(PACKAGE_VERSION_ENV).ok().filter(|_| is_itself).and_then(|text| text.parse().ok());
     let activation = starter.map(|starter| Activation { starter, timeout_ms });
     let max_attempts = in_range("max_attempts", table.max_attempts.unwrap_or(DEFAULT_MAX_ATTEMPTS), 1, MAX_COUNT)?;
-    Ok(ActivationSettings { hook, activation, health, max_attempts, allow_setuid: table.allow_setuid.unwrap_or(false) })
+    Ok(ActivationSettings {
+        hook,
+        activation,
+        health,
+        steps,
+        package_version,
+        max_attempts,
+        allow_setuid: table.allow_setuid.unwrap_or(false),
+    })
 }
 
 /// Converts activation settings to the keys and values of a `[[subscriptions]]` table. Empty if no setting is set.
@@ -213,30 +313,42 @@ pub(super) fn to_table(settings: &ActivationSettings) -> Map<String, Value> {
     }
     if let Some(activation) = &settings.activation {
         match &activation.starter {
-            StartMethod::Unit(unit) => keys.insert("restart".to_owned(), json!(unit)),
+            StartMethod::Units(units) => keys.insert("restart".to_owned(), units_value(units)),
+            StartMethod::Reboot(command) => {
+                keys.insert("reboot".to_owned(), json!(true));
+                keys.insert("activate".to_owned(), json!(command))
+            }
             StartMethod::Node => keys.insert("restart".to_owned(), json!(SELF)),
             StartMethod::Command(command) => keys.insert("activate".to_owned(), json!(command)),
         };
         keys.insert("activate_timeout".to_owned(), json!(duration_ms_text(activation.timeout_ms)));
     }
     if let Some(health) = &settings.health {
-        let (key, target) = match &health.check {
-            HealthProbe::Command(command) => ("command", json!(command)),
-            HealthProbe::Http(url) => ("http", json!(url)),
-            HealthProbe::Unit(unit) => ("unit", json!(unit)),
-            HealthProbe::Node => ("unit", json!(SELF)),
-        };
-        keys.insert(
-            "health".to_owned(),
-            json!({
-                key: target,
-                "interval": duration_ms_text(health.interval_ms),
-                "timeout": duration_ms_text(health.timeout_ms),
-                "successes": health.successes,
-                "failures": health.failures,
-                "probation": duration_ms_text(health.probation_ms),
-            }),
-        );
+        let mut table = json!({
+            "interval": duration_ms_text(health.interval_ms),
+            "monitor_interval": duration_ms_text(health.monitor_interval_ms),
+            "timeout": duration_ms_text(health.timeout_ms),
+            "successes": health.successes,
+            "failures": health.failures,
+            "start_timeout": duration_ms_text(health.start_timeout_ms),
+            "probation": duration_ms_text(health.probation_ms),
+        });
+        match &health.check {
+            HealthProbe::Command(command) => table["command"] = json!(command),
+            HealthProbe::Http(url) => table["http"] = json!(url),
+            HealthProbe::Units(units) if units.is_empty() => {}
+            HealthProbe::Units(units) => table["unit"] = units_value(units),
+            HealthProbe::Node => table["unit"] = json!(SELF),
+        }
+        keys.insert("health".to_owned(), table);
+    }
+    if let Some(StepSettings { unit, commands, timeout_ms }) = &settings.steps {
+        let mut table = json!(commands);
+        table["timeout"] = json!(duration_ms_text(*timeout_ms));
+        if let Some(unit) = unit {
+            table["unit"] = json!(unit);
+        }
+        keys.insert("steps".to_owned(), table);
     }
     if settings.can_fail() || settings.max_attempts != DEFAULT_MAX_ATTEMPTS {
         keys.insert("max_attempts".to_owned(), json!(settings.max_attempts));
@@ -284,6 +396,11 @@ mod tests {
             ("ask = { timeout = \"5s\" }", "command"),
             ("ask = { command = [\"a\"], at_most = \"31d\" }", "at_most is 4w3d; it must be 1s to 4w2d"),
             ("ask = { command = [\"a\"], timout = \"5s\" }", "did you mean 'timeout'"),
+            ("restart = []", "a list of 1 to 64"),
+            ("restart = [\"a\", \"self\"]", "a list of 1 to 64"),
+            ("restart = \"a\"\nreboot = true", "either restart or reboot"),
+            ("steps = {}", "steps needs the unit"),
+            ("steps = { before_start = [\"a\"] }", "did you mean 'before-start'"),
             ("restrat = \"a\"", "did you mean 'restart'"),
         ] {
             let found = problem(keys);
@@ -305,8 +422,27 @@ mod tests {
     #[test]
     fn a_unit_that_is_restarted_is_watched_by_default() {
         let health = activation_of("restart = \"a\"").health.expect("a default");
-        assert_eq!(health.check, HealthProbe::Unit("a.service".to_owned()));
+        assert_eq!(health.check, HealthProbe::Units(vec!["a.service".to_owned()]));
         assert_eq!((health.probation_ms, health.interval_ms), (30_000, 5_000));
+    }
+
+    #[test]
+    fn the_shown_settings_mean_the_same_when_they_are_read_again() {
+        for keys in [
+            "restart = [\"web\", \"worker\"]\nhealth = { start_timeout = \"5m\", monitor_interval = \"1m\" }",
+            "restart = \"updraft-app@editor.service\"",
+            "reboot = true",
+            "steps = { before-stop = [\"a\"], on-rollback = [\"b\"], before-start = [\"c\"], health = [\"d\"], after-healthy = [\"e\"] }",
+        ] {
+            let settings = activation_of(keys);
+            assert!(settings.health.is_some(), "{keys}");
+            let line = |(key, value)| format!("{key} = {}\n", toml::Value::try_from(value).expect("no null"));
+            assert_eq!(
+                activation_of(&to_table(&settings).into_iter().map(line).collect::<String>()),
+                settings,
+                "{keys}"
+            );
+        }
     }
 
     #[test]

@@ -45,9 +45,11 @@ impl TryFrom<Map<String, Value>> for AssignedTemplate {
         }
         let is_instance =
             |restart: &str| restart.strip_suffix(SERVICE_SUFFIX).is_some_and(|kind| !kind.contains(PLACEHOLDER));
-        if text("restart").is_some_and(|restart| !is_instance(restart)) {
+        let units = keys.get("restart").into_iter().chain(keys.get("steps").and_then(|steps| steps.get("unit")));
+        let units = units.flat_map(|units| units.as_array().map_or(std::slice::from_ref(units), Vec::as_slice));
+        if !units.filter_map(Value::as_str).all(is_instance) {
             return Err(format!(
-                "`restart` in [assigned] must end in {SERVICE_SUFFIX}, so that no product can restart another service: restart = \"app{SERVICE_SUFFIX}\""
+                "the units in [assigned] must end in {SERVICE_SUFFIX}, so that no product can restart another service: restart = \"app{SERVICE_SUFFIX}\""
             ));
         }
         let assigned = Self(keys);
@@ -85,8 +87,12 @@ impl AssignedTemplate {
         };
         let mut keys = self.0.clone();
         keys.values_mut().for_each(substitute);
-        if let Some(unit) = keys.get_mut("health").and_then(|health| health.get_mut("unit")) {
-            substitute(unit);
+        for (key, value) in &mut keys {
+            let units = if key == "restart" { Some(value) } else { value.get_mut("unit") };
+            match units {
+                Some(Value::Array(units)) => units.iter_mut().for_each(substitute),
+                units => units.into_iter().for_each(substitute),
+            }
         }
         keys.insert("product".to_owned(), json!(product));
         keys.insert("channel".to_owned(), json!(channel));
@@ -136,6 +142,8 @@ mod tests {
             ("directory = \"/opt/{product}\"\nrestart = \"app@{product}\"", "must end in @{product}.service"),
             ("directory = \"/opt/{product}\"\nrestart = \"{product}@{product}.service\"", "must end in"),
             ("directory = \"/opt/{product}\"\nrestart = \"self\"", "must end in"),
+            ("directory = \"/opt/{product}\"\nrestart = [\"a@{product}.service\", \"b\"]", "must end in"),
+            ("directory = \"/opt/{product}\"\nsteps = { unit = \"{product}\" }", "must end in"),
             ("directory = \"/opt/{product}\"\nactivate = [\"./start\"]", "`activate` cannot be set"),
             ("directory = \"/opt/{product}\"\nproduct = \"editor\"", "`product` cannot be set"),
             ("directory = \"/opt/{product}\"\nrestrat = \"a\"", "did you mean 'restart'"),
@@ -165,7 +173,9 @@ mod tests {
         let editor = install(&config, "editor-2.x").expect("valid");
         assert_eq!(editor.to_string(), "editor-2.x:beta=/opt/apps/editor-2.x");
         let starter = editor.settings.activation.expect("it is started").starter;
-        assert_eq!(starter, StartMethod::Unit("updraft-app@editor-2.x.service".to_owned()));
+        assert_eq!(starter, StartMethod::Units(vec!["updraft-app@editor-2.x.service".to_owned()]));
+        let step_unit = editor.settings.steps.expect("it may bring steps").unit;
+        assert_eq!(step_unit.as_deref(), Some("updraft-step@editor-2.x.service"));
         assert!(editor.settings.health.is_some(), "and watched");
         let refused = install(&config, "viewer").expect_err("another one's directory");
         assert!(refused.contains("tool:stable=/opt/apps/viewer"), "{refused}");

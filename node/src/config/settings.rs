@@ -21,9 +21,10 @@ use super::web_seed::WebSeedUrl;
 use super::{AssignedTemplate, NodeRole, SubscriptionConfig, text};
 
 /// Settings that a running node applies when it reads its configuration again (SIGHUP). Others need a restart.
-pub(crate) const APPLIED_AT_RUNTIME: [&str; 10] = [
+pub(crate) const APPLIED_AT_RUNTIME: [&str; 11] = [
     "name",
     "labels",
+    "report_output",
     "cache_limit",
     "upload_limit",
     "download_limit",
@@ -58,6 +59,9 @@ pub(crate) struct ConfigLayer {
     /// Labels of this machine, for canary stages, rolling updates and assignments, such as site=berlin,ring=lab
     #[arg(long, value_name = "KEY=VALUE,...", value_parser = text::parse_labels)]
     pub labels: Option<Labels>,
+    /// Send the last lines of a failed health check, step or service to the seed. They can hold secrets
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub report_output: Option<bool>,
     /// At a seed: time without a connection after which a machine is no longer counted as part of the fleet.
     #[arg(skip)]
     pub gone_after: Option<DurationMs>,

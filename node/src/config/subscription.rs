@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize, Serializer};
 use serde_json::json;
 use updraft_protocol::names::{Channel, InvalidName, Platform, Product};
 
-use super::activation::{self, CommandLine, HealthTable, HookTable, UnitName};
+use super::activation::{self, CommandLine, HealthTable, HookTable, StepsTable, UnitList};
 use super::text::DurationMs;
 use crate::engine::install::{Builds, Shared, SharedPath};
 use crate::engine::io::ActivationSettings;
@@ -63,11 +63,14 @@ impl MirrorPlatforms {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct SubscriptionTable {
-    product: Product,
+    pub(super) product: Product,
     #[serde(default = "Channel::stable")]
     channel: Channel,
     directory: Option<PathBuf>,
-    pub(super) restart: Option<UnitName>,
+    pub(super) restart: Option<UnitList>,
+    #[serde(default)]
+    pub(super) reboot: bool,
+    pub(super) steps: Option<StepsTable>,
     pub(super) activate: Option<CommandLine>,
     pub(super) activate_timeout: Option<DurationMs>,
     pub(super) health: Option<HealthTable>,

@@ -1,15 +1,16 @@
 //! The machines of a repository, as they report to the seed.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use clap::{Args, ValueEnum};
 use semver::Version;
 use serde::de::value::{Error, StrDeserializer};
 use serde::de::{DeserializeOwned, IntoDeserializer as _};
 use serde::{Deserialize, Serialize};
-use updraft_protocol::names::{Channel, Product};
+use updraft_protocol::names::{Channel, Platform, Product};
 use updraft_protocol::node_status::{Label, Labels};
-use updraft_protocol::outcome::InstallReport;
+use updraft_protocol::outcome::{HealthFault, InstallReport, InstallResult};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
 
@@ -37,7 +38,8 @@ pub struct FleetRequest {
     #[arg(long, value_name = "ORDER", value_enum, default_value_t)]
     #[serde(default)]
     pub sort: FleetOrder,
-    /// Only outdated machines, each with the reason, who must act, and when it will update
+    /// Only outdated and unhealthy machines, each with the reason, the output of a failure, who must act, and when it
+    /// will update
     #[arg(long = "why")]
     #[serde(default)]
     pub outdated: bool,
@@ -70,7 +72,7 @@ pub struct FleetRequest {
     #[arg(long, value_name = "VERSION")]
     #[serde(default)]
     pub version: Option<Version>,
-    /// Only machines in this state, such as current, failed, blocked, waiting or gone
+    /// Only machines in this state, such as current, unhealthy, failed, blocked, waiting or gone
     #[arg(long, value_name = "STATE", value_parser = parse_variant::<MachineState>)]
     #[serde(default)]
     pub state: Option<MachineState>,
@@ -168,6 +170,12 @@ pub struct FleetNode {
     pub labels: Labels,
     /// The version of Updraft that the node runs.
     pub agent: Option<Label>,
+    /// The node's operating system and processor; `None` for a node with 0.1.0.
+    #[serde(default)]
+    pub platform: Option<Platform>,
+    /// The IP address from which the node connected last.
+    #[serde(default)]
+    pub address: Option<IpAddr>,
     /// The name of the ticket that the node enrolled with. `None` if the responding node does not know it.
     pub ticket: Option<Label>,
     /// Expiry of the ticket that the node enrolled with. From then on, the machine gets no updates.
@@ -193,6 +201,12 @@ pub struct FleetProduct {
     pub now: MachineStatus,
     /// The node's report on its most recent install of the product.
     pub last: Option<InstallReport>,
+    /// The fault of the running release; `None` unless it fails its health check.
+    #[serde(default)]
+    pub unhealthy: Option<HealthFault>,
+    /// The results of recent releases on the node, oldest first.
+    #[serde(default)]
+    pub results: Vec<InstallResult>,
 }
 
 #[cfg(test)]

@@ -1,12 +1,14 @@
 //! Checks of the node's environment: limits, units, routers, directories, file owners and modes, free disk space.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+
+use updraft_protocol::names::Channel;
 
 use super::{FindingList, NodeFacts, NodeLiveness, Severity};
 use crate::control::views::{GateVerdict, GateView, Reachability};
 use crate::engine::io::StartMethod;
-use crate::installer::InstallDir;
+use crate::installer::{InstallDir, is_system_command};
 use crate::notifier;
 use crate::platform::{access, file, service};
 
@@ -38,17 +40,47 @@ pub(super) fn check_limits(facts: &NodeFacts<'_>, found: &mut FindingList) {
     }
 }
 
-/// Checks that each subscription's service unit exists.
+/// Checks that each subscription's service units exist.
 pub(super) fn check_units(facts: &NodeFacts<'_>, found: &mut FindingList) {
     let subscriptions = facts.configuration().map(|effective| effective.config.subscriptions).unwrap_or_default();
-    for activation in subscriptions.into_iter().filter_map(|subscription| subscription.settings.activation) {
-        let StartMethod::Unit(unit) = activation.starter else { continue };
-        match service::check_unit(&unit) {
-            Ok(()) => found.ok(format!("{unit} is there")),
-            Err(reason) => found.problem(
-                reason,
-                "no release is started before that is fixed: create the unit, or correct `restart` in updraft.toml",
-            ),
+    for settings in subscriptions.iter().map(|subscription| &subscription.settings) {
+        let started = if let Some(StartMethod::Units(units)) = settings.starter() { units.as_slice() } else { &[] };
+        for unit in started.iter().chain(settings.steps.iter().flat_map(|steps| &steps.unit)) {
+            match service::check_unit(unit) {
+                Ok(()) => found.ok(format!("{unit} is there")),
+                Err(reason) => found.problem(
+                    reason,
+                    "no release is started before that is fixed: create the unit, or correct its name in updraft.toml",
+                ),
+            }
+        }
+    }
+}
+
+/// Warns of commands that a release provides, and that run as the node's user.
+pub(super) fn check_commands(facts: &NodeFacts<'_>, found: &mut FindingList) {
+    let Ok(config) = facts.configuration().map(|effective| effective.config) else { return };
+    let example = "product".parse().ok().and_then(|name| config.assigned_subscription(&name, &Channel::stable()).ok());
+    let named = config.subscriptions.iter().map(|own| (own.product.to_string(), own));
+    for (name, subscription) in named.chain(example.iter().map(|example| ("[assigned]".to_owned(), example))) {
+        let Some(root) = &subscription.directory else { continue };
+        // An interpreter may be given a file of the release.
+        let is_of_release = |command: &&[String]| {
+            let is_file = |word: &String| {
+                word.starts_with("./")
+                    || Path::new(word).starts_with(root)
+                    || Path::new(word).is_relative() && root.join("current").join(word).is_file()
+            };
+            !is_system_command(command, root) || command[1..].iter().any(is_file)
+        };
+        for command in subscription.settings.commands_of_node().filter(is_of_release) {
+            found.warn(
+                format!(
+                    "{name}: `{}` comes from the release and runs as the node's user, so it can change other products",
+                    command.join(" ")
+                ),
+                "use `restart` and release steps instead: docs/how-to/deploy-a-web-service.md",
+            );
         }
     }
 }

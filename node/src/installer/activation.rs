@@ -1,35 +1,41 @@
-//! Runs the pre-install hook, the activation and the health checks of a release, as the operator configured them.
+//! Runs the pre-install hook and the activation of a release, as the operator configured them.
 
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use super::http;
-use crate::engine::io::{Activation, FailureCause, HealthProbe, HookContext, PreInstallHook, StartMethod, StepFailure};
+use updraft_protocol::limits::MAX_OUTPUT_BYTES;
+
+use crate::engine::io::{Activation, FailureCause, HookContext, PreInstallHook, StartMethod, StepFailure};
 use crate::platform::access;
 use crate::platform::command::{CommandOutcome, CommandSpec, run};
 use crate::platform::left_running::{self, RunningProcess};
 use crate::platform::link;
 use crate::platform::service;
 
+/// Timeout of the query for the units whose output explains a failed start.
+const LOG_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The environment variable that passes the install directory to every command that the node runs for a release.
 const DIRECTORY_VARIABLE: &str = "UPDRAFT_DIRECTORY";
 
-/// Runs a command in `directory`, with environment variables that describe a release.
-async fn run_for_release(
+/// The environment variables that describe a release to a command.
+pub(super) fn variables(root: &Path, subject: &HookContext) -> [(&'static str, String); 4] {
+    [
+        ("UPDRAFT_PRODUCT", subject.product.to_string()),
+        ("UPDRAFT_VERSION", subject.version.to_string()),
+        ("UPDRAFT_PREVIOUS_VERSION", subject.previous.as_ref().map(ToString::to_string).unwrap_or_default()),
+        (DIRECTORY_VARIABLE, root.display().to_string()),
+    ]
+}
+
+/// Runs a command as the node's user in `directory`, with environment variables that describe a release.
+pub(super) async fn run_for_release(
     root: &Path,
     subject: &HookContext,
     command: &[String],
     directory: &Path,
     timeout: Duration,
 ) -> CommandOutcome {
-    let previous = subject.previous.as_ref().map(ToString::to_string).unwrap_or_default();
-    let variables = [
-        ("UPDRAFT_PRODUCT", subject.product.to_string()),
-        ("UPDRAFT_VERSION", subject.version.to_string()),
-        ("UPDRAFT_PREVIOUS_VERSION", previous),
-        (DIRECTORY_VARIABLE, root.display().to_string()),
-    ];
-    run(&CommandSpec { command, directory, variables: &variables, timeout }).await
+    run(&CommandSpec { command, directory, variables: &variables(root, subject), timeout }).await
 }
 
 /// Runs the pre-install hook, which decides whether the current release in the install directory `root` may be replaced
@@ -49,12 +55,29 @@ pub(crate) async fn activate(
 ) -> (Result<(), StepFailure>, String) {
     let (directory, timeout) = (link::follow(&root.join("current")), Duration::from_millis(activation.timeout_ms));
     let (outcome, refusal) = match &activation.starter {
-        StartMethod::Unit(unit) => {
-            let outcome = service::restart(unit, &directory, timeout).await;
+        StartMethod::Units(units) => {
+            let since = SystemTime::now();
+            let mut outcome = service::restart(units, &directory, timeout).await;
             let refusal = service::refusal(&outcome).map(|refusal| {
                 format!("{refusal}; see that the unit is there and that the user the node runs as may restart it")
             });
+            if outcome.result.is_err() && refusal.is_none() {
+                let health = service::health(units, &directory, LOG_QUERY_TIMEOUT).await;
+                outcome.result = health.inactive.map_or(outcome.result, Err);
+                outcome.output = with_log(&outcome.output, &health.units, since).await;
+            }
             (outcome, refusal)
+        }
+        StartMethod::Reboot(command) => {
+            let started = tokio::time::Instant::now();
+            let outcome = run_for_release(root, subject, command, &directory, timeout).await;
+            if outcome.result.is_ok() {
+                tokio::time::sleep_until(started + timeout).await;
+            }
+            // The release has not run, so it is not at fault.
+            let reason = outcome.result.err().unwrap_or_else(|| "the machine did not reboot".to_owned());
+            let refusal = format!("{reason}; see that the node's user may reboot the machine");
+            (CommandOutcome::new(Err(reason), outcome.output), Some(refusal))
         }
         StartMethod::Node => {
             // The node is about to exit, so that its supervisor starts it from `current`.
@@ -79,17 +102,32 @@ pub(crate) async fn activate(
     (result, outcome.output)
 }
 
+/// Puts the last lines of a service before the output of a command, and leaves room for both. The service is the first
+/// of `units` that has printed anything.
+pub(super) async fn with_log(output: &str, units: &[String], since: SystemTime) -> String {
+    for unit in units.iter().take(2) {
+        let log = service::recent_output(unit, since).await;
+        if !log.is_empty() {
+            let output = output.trim();
+            let start = (output.len().saturating_sub(MAX_OUTPUT_BYTES / 2)..output.len())
+                .find(|at| output.is_char_boundary(*at));
+            return format!("{log}\n{}", &output[start.unwrap_or(0)..]);
+        }
+    }
+    output.to_owned()
+}
+
 /// Stops the service that `activation` started for the install directory `root`. The error is a message for people.
 pub(crate) async fn stop(root: &Path, activation: &Activation) -> Result<(), String> {
     match &activation.starter {
-        StartMethod::Unit(unit) => service::stop(unit, root, Duration::from_millis(activation.timeout_ms)).await,
+        StartMethod::Units(units) => service::stop(units, root, Duration::from_millis(activation.timeout_ms)).await,
         // The node has already been replaced, and what a command started is unknown.
-        StartMethod::Node | StartMethod::Command(_) => Ok(()),
+        StartMethod::Node | StartMethod::Command(_) | StartMethod::Reboot(_) => Ok(()),
     }
 }
 
 /// Whether the program of `command` belongs to the system, and not to a release in the install directory `root`.
-fn is_system_command(command: &[String], root: &Path) -> bool {
+pub(crate) fn is_system_command(command: &[String], root: &Path) -> bool {
     let program = command.first().map(Path::new);
     program.is_some_and(|program| {
         let is_name = program.components().count() == 1 && !program.starts_with(".");
@@ -107,29 +145,13 @@ pub(crate) fn left_running(root: &Path) -> Vec<RunningProcess> {
 /// started its program.
 pub(crate) fn started_this_process(root: &Path, activation: &Activation) -> bool {
     match &activation.starter {
-        StartMethod::Unit(unit) => service::runs_in(unit),
+        StartMethod::Units(units) => units.iter().any(|unit| service::runs_in(unit)),
         StartMethod::Node => {
             let current = link::follow(&root.join("current")).canonicalize();
             let program = std::env::current_exe().and_then(|path| path.canonicalize());
             current.is_ok_and(|current| program.is_ok_and(|program| program.starts_with(current)))
         }
-        StartMethod::Command(_) => false,
-    }
-}
-
-/// Runs one health check on the release that `current` in `root` points at.
-pub(crate) async fn check_health(
-    root: &Path,
-    check: &HealthProbe,
-    timeout_ms: u64,
-    subject: &HookContext,
-) -> CommandOutcome {
-    let (directory, timeout) = (link::follow(&root.join("current")), Duration::from_millis(timeout_ms));
-    match check {
-        HealthProbe::Unit(unit) => service::is_active(unit, &directory, timeout).await,
-        HealthProbe::Http(url) => http::get(url, timeout).await,
-        HealthProbe::Node => CommandOutcome::new(Ok(()), String::new()),
-        HealthProbe::Command(command) => run_for_release(root, subject, command, &directory, timeout).await,
+        StartMethod::Command(_) | StartMethod::Reboot(_) => false,
     }
 }
 

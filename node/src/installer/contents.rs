@@ -119,7 +119,9 @@ impl InstallDir {
             let text = format!("the list of its files is missing: {}", self.listing_path(name).display());
             return Ok(damaged(false, text));
         };
-        let differences = listing.compare(&Dir::open(&path)?, &self.shared, every_file)?;
+        let tree = Dir::open(&path)?;
+        let mut differences = listing.compare(&tree, &self.shared, every_file)?;
+        differences.missing.extend(self.missing_links(&tree, &listing));
         if differences.refreshed
             && let Err(error) = self.write_listing(name, &listing)
         {

@@ -27,6 +27,8 @@ pub(crate) struct LaunchRecord {
     pub before: Option<String>,
     /// The most recent failed start, with its reason.
     pub failure: Option<LaunchFailure>,
+    /// The version of the launcher that ran last.
+    pub package: Option<String>,
 }
 
 /// A start that failed.

@@ -99,6 +99,17 @@ impl InstallDir {
         shared
     }
 
+    /// The shared paths whose link was deleted from the release `tree`, while the data is still there.
+    pub(super) fn missing_links(&self, tree: &Dir, listing: &TreeListing) -> Vec<Vec<u8>> {
+        let is_missing = |path: &&SharedPath| {
+            let bytes = path.as_str().as_bytes();
+            listing.has_link(bytes, &link_target(bytes))
+                && matches!(exists(tree, bytes), Ok(false))
+                && self.root.join(SHARED_DIR).join(path.as_str()).exists()
+        };
+        self.shared.iter().filter(is_missing).map(|path| path.as_str().as_bytes().to_vec()).collect()
+    }
+
     /// Replaces each shared path in the newly unpacked release `tree` with a link into the install directory's
     /// `shared/`. If `shared/` already has content for a path, the release's own content is removed.
     pub(super) fn share_new(&self, tree: &Path, name: &str) -> Result<(), InstallError> {

@@ -29,7 +29,7 @@ impl InstallDir {
     }
 
     /// Fails if a process runs from `releases/<release_dir>`, because a running release must not be replaced.
-    pub(super) fn check_unused(&self, release_dir: &str) -> Result<(), InstallError> {
+    pub(crate) fn check_unused(&self, release_dir: &str) -> Result<(), InstallError> {
         if !self.has_release(release_dir) {
             return Ok(());
         }

@@ -13,12 +13,12 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::{Child, ChildStderr, ChildStdout, Command};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use updraft_protocol::limits::MAX_OUTPUT_BYTES;
+
 use super::access;
 use super::process::{ProcessGroup, describe_exit, resolve_program, was_terminated};
 use super::service::NOTIFY_VARIABLE;
 
-/// Maximum size of a command's captured output, in bytes. Only the end of the output is kept.
-pub(crate) const MAX_OUTPUT_BYTES: usize = 4096;
 /// Grace period between TERM and KILL.
 const KILL_GRACE: Duration = Duration::from_secs(2);
 /// Timeout for output that is still in the pipe when the command has ended.
@@ -56,6 +56,19 @@ impl CommandOutcome {
     pub(crate) fn failed(reason: impl Into<String>) -> Self {
         Self::new(Err(reason.into()), String::new())
     }
+}
+
+/// The state of some services, as their supervisor knows it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct ServiceHealth {
+    /// The reason why a service does not run; `None` if all run.
+    pub inactive: Option<String>,
+    /// Whether that service has ended by itself.
+    pub has_crashed: bool,
+    /// The number of automatic restarts of all services, if the supervisor counts them.
+    pub restarts: Option<u64>,
+    /// The services and their parts, with those first that have crashed or were restarted.
+    pub units: Vec<String>,
 }
 
 /// The last bytes of a stream.

@@ -9,8 +9,8 @@ use data_encoding::HEXLOWER;
 use ring::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY, SHA512};
 use semver::Version;
 use tempfile::NamedTempFile;
-use updraft_protocol::names::{FileName, ReleaseId};
-use updraft_protocol::release::ArtifactFormat;
+use updraft_protocol::names::{FileName, Product, ReleaseId};
+use updraft_protocol::release::{ArtifactFormat, Release};
 
 use super::foreign::{self, DetectedFormat};
 use super::{PublishError, pack};
@@ -132,8 +132,44 @@ impl BuiltArtifact {
             }
         }
         self.warnings.extend(self.run_problem.take().into_iter().chain(moving));
+        let policy = view.channels.get(&(request.product.clone(), request.channel.clone()));
+        if policy.is_some_and(|policy| !policy.assigned_to.is_empty()) {
+            self.warnings.extend(program_warning(&request.id(), self.format, &self.name, &self.packed.lints));
+        }
         Ok(self)
     }
+}
+
+/// A warning if a release lacks the program that the package's unit starts for an assigned product.
+fn program_warning(id: &ReleaseId, format: ArtifactFormat, file_name: &FileName, lints: &TreeLints) -> Option<String> {
+    let ReleaseId { product, version, platform } = id;
+    let has_program = match format {
+        ArtifactFormat::File => file_name.as_str() == product.as_str(),
+        ArtifactFormat::TarZst => lints.has_program(product.as_str()),
+    };
+    (!has_program && !platform.as_str().starts_with("windows-")).then(|| {
+        format!(
+            "{product} {version} has no executable `{product}` at its top level, so machines that were set up with --assigned cannot start it"
+        )
+    })
+}
+
+/// Warnings about the builds of a version that are about to be assigned. Reads those that are stored and not too large.
+pub(crate) fn assignment_warnings(
+    product: &Product,
+    version: &Version,
+    view: &CatalogView,
+    store: &Store,
+) -> Vec<String> {
+    /// Size up to which an artifact is read within seconds.
+    const MAX_INSPECTED_BYTES: u64 = 1 << 30;
+    let builds = view.releases_of(product).iter().filter(|build| build.id.version == *version);
+    let warning = |build: &Release| {
+        let stored = store.get(&build.artifact).filter(|stored| stored.is_complete())?;
+        let lints = archive::inspect(stored.path(), build.format, &mut |_| ()).ok()?.lints;
+        program_warning(&build.id, build.format, &build.file_name, &lints)
+    };
+    builds.filter(|build| build.content.length <= MAX_INSPECTED_BYTES).filter_map(|build| warning(build)).collect()
 }
 
 /// The release that a channel pointed to before this publication. Not used for releases that are a single file.

@@ -245,6 +245,8 @@ fn check_status(status: &NodeStatus) -> Result<(), TransferError> {
     require(status.products.values().all(|record| record.results.len() <= MAX_OFFERS), "too many results")?;
     let mut installs = status.products.values().filter_map(|record| record.last.as_ref());
     installs.try_for_each(|last| check_text(&last.text, MAX_OUTCOME_TEXT_BYTES))?;
+    let mut faults = status.products.values().filter_map(|record| record.unhealthy.as_ref());
+    faults.try_for_each(|fault| check_text(&fault.reason, MAX_OUTCOME_TEXT_BYTES))?;
     status.closed.iter().try_for_each(|ClosedGate { gate, reason, .. }| {
         let is_name = gate.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');
         require(is_name && (1..=MAX_GATE_BYTES).contains(&gate.len()), "a gate's name is not valid")?;

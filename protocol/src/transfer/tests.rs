@@ -5,7 +5,7 @@ use crate::limits::{
 };
 use crate::names::Platform;
 use crate::node_status::{ClosedGate, ProductRecord};
-use crate::outcome::{InstallOutcome, InstallReport, InstallResult, truncate_message};
+use crate::outcome::{HealthFault, InstallOutcome, InstallReport, InstallResult, truncate_message};
 use crate::rollout::MAX_OFFERS;
 use crate::time::UtcTime;
 use proptest::prelude::*;
@@ -95,6 +95,8 @@ fn control() -> impl Strategy<Value = ControlMessage> {
                     is_for_devices: opens_at > 2,
                     is_own: opens_at > 3,
                     is_held: opens_at > 4,
+                    unhealthy: (opens_at > 5).then(|| fault(&closed.reason).into()),
+                    min_version: (opens_at > 6).then(|| Version::new(1, 0, 0)),
                 };
                 ControlMessage::Status(Box::new(NodeStatus {
                     platform: (opens_at > 1).then(Platform::any),
@@ -168,6 +170,11 @@ fn label(text: &str) -> Label {
 }
 
 /// An install that failed.
+fn fault(reason: &str) -> HealthFault {
+    let output = "\"".repeat(crate::limits::MAX_OUTPUT_BYTES).into();
+    HealthFault { reason: reason.to_owned(), output, since: None }
+}
+
 fn attempt(text: &str) -> InstallReport {
     InstallReport {
         number: u64::MAX,
@@ -252,6 +259,8 @@ fn the_longest_status_fits_a_frame() {
     let last = InstallReport { version: version.clone(), outcome: InstallOutcome::RolledBack, ..attempt(&text) };
     let results = vec![InstallResult::of(&last).expect("an end"); MAX_OFFERS];
     let record = ProductRecord {
+        min_version: Some(version.clone()),
+        unhealthy: Some(fault(&last.text).into()),
         runs: Some(version),
         last: Some(last),
         results,

@@ -103,6 +103,8 @@ pub fn release_of(
         min_from: None,
         notes: ReleaseNotes::None,
         critical: false,
+        irreversible_since: None,
+        has_steps: false,
         attributes: BTreeMap::new(),
         id,
     }

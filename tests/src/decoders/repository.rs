@@ -99,6 +99,8 @@ pub(super) fn release() -> Release {
         min_from: Some(semver::Version::new(1, 0, 0)),
         notes: ReleaseNotes::Text("What is new.\nAll of it.".to_owned()),
         critical: true,
+        irreversible_since: None,
+        has_steps: false,
         attributes: BTreeMap::new(),
     }
 }

@@ -353,6 +353,8 @@ fn a_full_disk_is_not_tried_all_the_time_while_a_release_is_checked() {
         timeout_ms: 500,
         successes: 1,
         failures: 1,
+        monitor_interval_ms: 60_000,
+        start_timeout_ms: 40_000,
         probation_ms: 40_000,
     };
     let mut node = PatchingNode::with_activation(

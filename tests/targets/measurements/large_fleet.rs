@@ -108,13 +108,7 @@ fn install_inputs(peer: &PeerId, artifact: Digest) -> Vec<SwarmInput> {
             at: UtcTime::from_unix(0),
             text: String::new(),
         });
-        let result = |patch| InstallResult {
-            version: semver::Version::new(1, 0, patch),
-            number: patch,
-            has_failed: false,
-            at: None,
-            reason: None,
-        };
+        let result = |patch| InstallResult::new(semver::Version::new(1, 0, patch), patch, false);
         let runs = Some(semver::Version::new(1, minor, 0));
         let record = ProductRecord { runs, last, results: (1..5).map(result).collect(), ..ProductRecord::default() };
         let products = [((product(), Channel::stable()), record)].into();

@@ -68,7 +68,7 @@ fn each_question_has_its_answer(browser: &mut Browser) {
         ("3", ["Held by an operator", "inventory week"]),
         ("4", ["One download for each install would have cost", "All that left the seed"]),
         ("5", ["100 machines could not install the new release of app stable", "See what helps"]),
-        ("1", ["Who runs what?", "10,000 machines, 1 to 50"]),
+        ("1", ["Machines", "10,000 machines, 1 to 50"]),
     ] {
         browser.press(key);
         for part in parts {
@@ -179,7 +179,7 @@ fn changes_a_rollout(browser: &mut Browser) {
         if button == "Pause" {
             // On a phone, each view says so.
             browser.press("1");
-            browser.wait_for_text("Is the rollout healthy? No, 1 channel is paused");
+            browser.wait_for_text("Rollouts: No, 1 channel is paused");
             browser.press("2");
         }
     }

@@ -15,11 +15,11 @@ const PICTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/dashboard.we
 const NEW_PICTURE: &str = "UPDRAFT_TEST_PICTURE";
 /// Texts that the picture shows. If the page does not show them any more, change this list and take a new picture.
 const IN_PICTURE: [&str; 14] = [
-    "Who runs what?",
-    "Is the rollout healthy?",
-    "Why is this machine not updating, and when will it?",
-    "Where did the bytes come from, and what did they cost?",
-    "What must I do soon?",
+    "Machines",
+    "Rollouts",
+    "Pending",
+    "Traffic",
+    "Tasks",
     "hello 1.4.0 is on its way",
     "Under way",
     "installed",

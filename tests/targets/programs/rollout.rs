@@ -76,6 +76,8 @@ fn health_check(config: &mut NodeConfig) {
         timeout_ms: 30_000,
         successes: 1,
         failures: 1,
+        monitor_interval_ms: 60_000,
+        start_timeout_ms: 200,
         probation_ms: 200,
     };
     let settings = ActivationSettings { health: Some(health), ..ActivationSettings::default() };

@@ -31,16 +31,25 @@ impl Engine {
         if let InstallResponse::Removed { result } = response {
             return self.on_removed(directory, result, now);
         }
-        let is_inspection = matches!(response, InstallResponse::Inspected { .. });
+        let is_periodic = matches!(response, InstallResponse::Inspected { .. } | InstallResponse::Checked { .. });
+        let has_neighbour = self.has_neighbour();
         let found = self.subscriptions.iter_mut().find(|s| s.spec.directory.as_deref() == Some(directory));
         let Some(subscription) = found else { return };
+        subscription.has_neighbour = has_neighbour;
         subscription.on_response(response, now.mono_ms);
-        let is_awaited = subscription.is_awaited();
-        self.effects.extend(subscription.take_effects());
-        // Inspections are frequent, and a reconciliation plans every subscription. One runs each second anyway.
-        if !is_inspection || is_awaited {
+        let effects = subscription.take_effects();
+        // Inspections and checks are frequent, and a reconciliation plans every subscription.
+        let has_changed = !is_periodic || !effects.is_empty() || subscription.is_awaited() || subscription.needs_plan();
+        self.effects.extend(effects);
+        if has_changed {
+            self.ticks.note_activity(now);
             self.reconcile(now);
         }
+    }
+
+    /// Whether the node has a session with another node, or reaches a web seed.
+    fn has_neighbour(&self) -> bool {
+        self.peers.sessions().values().any(|session| session.hello.is_some()) || self.reaches_web_seed()
     }
 
     /// Applies `act` to every subscription, and collects the effects.
@@ -159,7 +168,8 @@ impl Engine {
     /// Plans every subscription, and has the plans carried out. Returns the releases to download ahead of their install.
     fn plan_all(&mut self, view: Option<&CatalogView>, now: Now) -> Vec<Arc<Release>> {
         let mut prefetch = Vec::new();
-        let takes_turns = view.is_some_and(|view| self.update_groups(view));
+        let takes_turns = view.is_some_and(|view| self.update_groups(view, now));
+        let has_neighbour = self.has_neighbour();
         let (turn_denial, metadata_deadline_ms) = (self.own_turn(now).err(), self.metadata_deadline_ms(now));
         let context = PlanContext {
             turn_denial: turn_denial.as_deref(),
@@ -167,7 +177,7 @@ impl Engine {
             ..self.config.plan_context(view, &self.windows, now)
         };
         for subscription in &mut self.subscriptions {
-            subscription.takes_turns = takes_turns;
+            (subscription.takes_turns, subscription.has_neighbour) = (takes_turns, has_neighbour);
             let is_stored = subscription.installed_artifact().is_some_and(|artifact| self.fetch.is_complete(artifact));
             let plan = subscription.next_plan(&context, is_stored);
             let patch = match (&plan.action, view) {

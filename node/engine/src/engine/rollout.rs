@@ -8,4 +8,5 @@ pub(super) mod fleet;
 pub(super) mod node_status;
 mod preview;
 pub(super) mod progress;
+mod rolling_groups;
 pub(super) mod turns;

@@ -34,7 +34,9 @@ impl TickSchedule {
     pub(super) fn note(&mut self, input: &Input, now: Now) {
         let is_activity = match input {
             Input::Tick
-            | Input::Install { response: InstallResponse::Inspected { .. }, .. }
+            | Input::Install {
+                response: InstallResponse::Inspected { .. } | InstallResponse::Checked { .. }, ..
+            }
             | Input::Swarm(
                 SwarmInput::DialFailed { .. } | SwarmInput::Discovered { .. } | SwarmInput::MetaRequested { .. },
             ) => false,
@@ -43,8 +45,12 @@ impl TickSchedule {
             _ => true,
         };
         if is_activity {
-            self.last_activity_ms = now.mono_ms;
+            self.note_activity(now);
         }
+    }
+
+    pub(super) fn note_activity(&mut self, now: Now) {
+        self.last_activity_ms = now.mono_ms;
     }
 }
 

@@ -78,16 +78,24 @@ impl OfferResults<'_> {
         self.tally.0.keys().map(|share| share.build).collect()
     }
 
+    /// Whether the offer has yet to prove itself, or machines have yet to install it.
+    fn is_under_way(&self) -> bool {
+        !self.policy.is_good(self.offer, self.now)
+            || self.tally.count(|share| share.progress <= MachineProgress::Installing) > 0
+    }
+
     /// The cohorts whose failure rates count: the machines of each build, and the voters, whose number an attacker
     /// cannot raise to dilute failures.
     fn cohorts(&self) -> Vec<CohortResults> {
-        let open = self.open();
+        let (open, is_under_way) = (self.open(), self.is_under_way());
+        let is_failure =
+            |progress: MachineProgress| progress.is_failure() || is_under_way && progress == MachineProgress::Unhealthy;
         let cohort = |is_member: &dyn Fn(OfferShare) -> bool| {
-            let count = |is_counted: fn(MachineProgress) -> bool| {
+            let count = |is_counted: &dyn Fn(MachineProgress) -> bool| {
                 self.tally.count(|share| share.is_reached(open) && is_member(share) && is_counted(share.progress))
             };
-            let (failed, ended) = (count(MachineProgress::is_failure), count(MachineProgress::has_ended));
-            CohortResults { failed, ended, machines: count(|_| true) }
+            let (failed, ended) = (count(&is_failure), count(&MachineProgress::has_ended));
+            CohortResults { failed, ended, machines: count(&|_| true) }
         };
         // One machine does not halt the first release, because it may just be set up wrongly.
         let is_first = self.policy.is_first_release(self.offer);
@@ -114,7 +122,7 @@ impl OfferResults<'_> {
     fn is_proven(&self) -> bool {
         let soak_s = self.offer.stages.last().map_or(0, |last| last.delay_s).max(MIN_SOAK_TIME_S);
         let age_s = self.offer.passed_at.and_then(|passed_at| u64::try_from(self.now.seconds_since(passed_at)).ok());
-        let succeeded = self.tally.count(|share| share.progress == MachineProgress::Succeeded);
+        let succeeded = self.tally.count(|share| share.progress.is_installed());
         self.policy.is_good(self.offer, self.now)
             && age_s >= Some(soak_s)
             && 2 * succeeded >= self.tally.count(|_| true)
@@ -122,6 +130,15 @@ impl OfferResults<'_> {
 
     /// The reason to halt the offer, if there is one. It is public, so it has counts and no text from any machine.
     fn halt_reason(&self) -> Option<String> {
+        let is_stranded =
+            |share: OfferShare| share.progress == MachineProgress::Stranded && share.weight >= ResultWeight::Known;
+        let stranded = self.tally.count(|share| share.is_reached(self.open()) && is_stranded(share));
+        if stranded > 0 && !self.is_proven() {
+            return Some(format!(
+                "{} is irreversible, and failed on {stranded} machines that cannot roll back",
+                self.offer.version
+            ));
+        }
         let (limit, CohortResults { failed, ended, .. }) =
             self.reached_limit(|cohort| cohort.machines).filter(|_| !self.is_proven())?;
         let rule = if limit == FAILED_EVERYWHERE {

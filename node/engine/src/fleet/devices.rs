@@ -112,7 +112,7 @@ impl DeviceRegistry {
                 *known = record;
             }
         }
-        let failure = |version| InstallResult { version, number: 0, has_failed: true, at: None, reason: None };
+        let failure = |version| InstallResult::new(version, 0, true);
         let summary = |record: &DeviceRecord| ProductRecord {
             runs: record.runs.clone(),
             last: record.last.clone(),

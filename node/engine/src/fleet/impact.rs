@@ -37,6 +37,8 @@ pub enum MachineEffect {
     Held,
     /// The machine cannot follow a rollback, because no remaining offer has a build for it.
     NoBuild,
+    /// The machine cannot follow a rollback, because it has started an irreversible release.
+    Irreversible,
     /// The machine loses or misses the product only because it has 0.1.0, which matches no `and` and no `except`.
     TooOld,
 }
@@ -114,6 +116,10 @@ impl PolicyChange<'_> {
         let began = record.last.as_ref().filter(|last| last.outcome == InstallOutcome::Began).map(|last| &last.version);
         let is_yanked = |version: &Version| after.yanked.contains(version) && !before.yanked.contains(version);
         let is_rollback = after.is_rolled_back() && (after.recalled != before.recalled || after.pause != before.pause);
+        // A machine has no way back from the moment at which it starts such a release.
+        if is_rollback && record.min_version.as_ref() > after.newest_version() {
+            return Some(MachineEffect::Irreversible);
+        }
         if is_rollback && runs.is_some_and(|runs| after.recalled.contains(runs)) {
             let gate = node.closed_gate(self.followed).and_then(|closed| GateName::parse(&closed.gate));
             return Some(match presence {

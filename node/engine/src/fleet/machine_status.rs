@@ -24,6 +24,8 @@ pub(crate) const MAX_UNSEEN_S: i64 = 25 * 60 * 60;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MachineState {
+    /// The release that runs fails its health check, also after a rollback to it.
+    Unhealthy,
     /// The install failed or was rolled back, and is retried later.
     Failed,
     /// A gate is closed until a person changes something.
@@ -70,8 +72,7 @@ pub enum MachinePresence {
 
 impl<'a> MachineStatus<&'a str> {
     fn new(state: MachineState, reason: &'a str) -> Self {
-        let opened_by = matches!(state, MachineState::Failed | MachineState::Blocked | MachineState::Gone)
-            .then_some(OpenedBy::Machine);
+        let opened_by = (state <= MachineState::Gone).then_some(OpenedBy::Machine);
         Self { state, gate: None, reason: Some(reason).filter(|reason| !reason.is_empty()), opens_at: None, opened_by }
     }
 
@@ -139,6 +140,12 @@ pub fn machine_status<'a>(
     let runs = record.and_then(|record| record.runs.as_ref());
     if presence == MachinePresence::Gone {
         return MachineStatus::new(MachineState::Gone, "");
+    }
+    if let Some(fault) = record.and_then(|record| record.unhealthy.as_ref()) {
+        return MachineStatus::new(MachineState::Unhealthy, &fault.reason);
+    }
+    if let Some(failure) = record.and_then(ProductRecord::irreversible_failure) {
+        return MachineStatus::new(MachineState::Failed, failure.reason.as_deref().unwrap_or_default());
     }
     let has_begun =
         record.and_then(|record| record.last.as_ref()).is_some_and(|last| last.outcome == InstallOutcome::Began);

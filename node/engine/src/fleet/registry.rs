@@ -34,6 +34,10 @@ const SAVE_SEEN_INTERVAL_S: i64 = 300;
 /// Number of unchanged machines that are counted again in each round, because their reports become stale with time.
 const RECOUNT_BATCH: usize = 1_024;
 
+/// Limits on the outputs of failures that a seed keeps: 32 MiB in all, even if the whole fleet fails.
+const MAX_OUTPUTS_PER_MACHINE: usize = 8;
+const MAX_MACHINES_WITH_OUTPUT: usize = 1_024;
+
 /// An install attempt that a machine has reported for the first time, or with a new outcome.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ReportedAttempt {
@@ -68,6 +72,8 @@ pub(crate) struct NodeRegistry {
     voters: usize,
     /// The times at which nodes got their vote in automatic halts during the last day, oldest first.
     recent_votes: VecDeque<UtcTime>,
+    /// The machines whose records have the output of a failure, in the order in which they got it.
+    with_output: VecDeque<PeerId>,
     dirty: DirtyNodes,
     forgotten: BTreeSet<PeerId>,
     /// The node after which the next round-robin recount continues; `None` to start with the first node.
@@ -83,7 +89,7 @@ pub(crate) struct NodeRegistry {
 
 /// Whether a machine is a lasting part of the fleet: it follows a product, and its ticket is not for a temporary
 /// membership.
-fn is_resident(node: &NodeRecord) -> bool {
+pub(crate) fn is_resident(node: &NodeRecord) -> bool {
     !node.products.is_empty() && node.terms.as_ref().is_none_or(|terms| terms.member_for_s.is_none())
 }
 
@@ -109,10 +115,8 @@ fn merge_results(record: &mut ProductRecord, known: &[InstallResult], policy: Op
             results.retain(|other| other.version != result.version);
             continue;
         }
-        let attempt = |result: &InstallResult| (result.version.clone(), result.number, result.has_failed);
-        if results.iter().all(|other| attempt(other) != attempt(&result)) {
-            let report =
-                last.filter(|last| InstallResult::of(last).is_some_and(|last| attempt(&last) == attempt(&result)));
+        if results.iter().all(|other| !other.is_same(&result)) {
+            let report = last.filter(|last| InstallResult::of(last).is_some_and(|last| last.is_same(&result)));
             let reason = report.filter(|_| result.has_failed).map(|report| report.text.as_str().into());
             InstallResult { at: Some(report.map_or(now, |report| report.at)), reason, ..result }
                 .record_in(&mut results);
@@ -130,7 +134,10 @@ impl NodeRegistry {
             merge_results(record, &known, None, now);
         }
         self.saved_seen.extend(nodes.iter().map(|(peer, node)| (peer.clone(), node.last_seen)));
-        self.nodes.extend(nodes);
+        for (peer, node) in nodes {
+            self.nodes.insert(peer.clone(), node);
+            self.limit_outputs(&peer);
+        }
         let mut votes: Vec<UtcTime> = self.nodes.values().filter_map(|node| node.may_vote_since).collect();
         votes.sort_unstable();
         self.voters = votes.len();
@@ -292,17 +299,51 @@ impl NodeRegistry {
             attempts.push(ReportedAttempt { product: followed.0.clone(), attempt: last.clone(), is_new_artifact });
         }
         for (followed, record) in &mut status.products {
-            let known = node.product(followed).map_or(&[][..], |known| &known.results);
-            merge_results(record, known, policy_of(followed), now);
+            let known = node.product(followed);
+            merge_results(record, known.map_or(&[][..], |known| &known.results), policy_of(followed), now);
+            if let Some(fault) = &mut record.unhealthy {
+                let before = known.filter(|known| known.runs == record.runs).and_then(|known| known.unhealthy.as_ref());
+                fault.since = before.and_then(|before| before.since).or(Some(now));
+            }
         }
         let products: Box<[_]> = std::mem::take(&mut status.products).into_iter().collect();
-        if node.status != status || node.products != products {
-            (node.status, node.products) = (status, products);
+        let is_excused = node.is_excused && products.iter().any(|(_, record)| record.unhealthy.is_some());
+        if node.status != status || node.products != products || node.is_excused != is_excused {
+            (node.status, node.products, node.is_excused) = (status, products, is_excused);
             self.dirty.add(peer);
+            self.limit_outputs(peer);
         }
         // Grant the vote at once: the next release may come before the next `update`.
         self.grant_vote(peer, now);
         attempts
+    }
+
+    /// Limits the outputs of a machine whose record has changed, and drops those of the machine that has had some for
+    /// the longest time if too many have.
+    fn limit_outputs(&mut self, peer: &PeerId) {
+        let mut keep_newest = |peer: &PeerId, count: usize| {
+            let products = self.nodes.get_mut(peer).into_iter().flat_map(|node| &mut node.products);
+            let mut outputs: Vec<_> = products.flat_map(|(_, record)| record.outputs()).collect();
+            outputs.iter_mut().rev().skip(count).for_each(|output| output.clear());
+            !outputs.is_empty()
+        };
+        if keep_newest(peer, MAX_OUTPUTS_PER_MACHINE) && !self.with_output.contains(peer) {
+            self.with_output.push_back(peer.clone());
+        }
+        if self.with_output.len() > MAX_MACHINES_WITH_OUTPUT
+            && let Some(oldest) = self.with_output.pop_front()
+        {
+            keep_newest(&oldest, 0);
+            self.dirty.add(&oldest);
+        }
+    }
+
+    /// Changes the record of a known node.
+    pub(crate) fn edit(&mut self, peer: &PeerId, change: impl FnOnce(&mut NodeRecord)) {
+        if let Some(node) = self.nodes.get_mut(peer) {
+            change(node);
+            self.dirty.add(peer);
+        }
     }
 
     /// Returns the permanent members that follow a product and have not connected for `gone_after_s` seconds. Marks

@@ -122,7 +122,7 @@ fn health(policy: &ChannelPolicy, offers: &[OfferSummary], count: Option<&Channe
     let target = offers.iter().find(|offer| offer.condition != OfferCondition::Yanked);
     let counts = || target.iter().flat_map(|offer| &offer.stages).filter_map(|stage| stage.counts);
     // The stages also count silent machines, and those that are held after a failure.
-    let failed = machines(&|group| group.state == MachineState::Failed).max(counts().map(|stage| stage.failed).sum());
+    let failed = machines(&|group| group.state <= MachineState::Failed).max(counts().map(|stage| stage.failed).sum());
     let succeeded = machines(&|group| group.state == MachineState::Current);
     let has_passed = target.and_then(|target| policy.offer(&target.version)?.passed_at).is_some();
     let limit = u64::from(policy.halt.unwrap_or(DEFAULT_HALT).failures_percent);
@@ -170,12 +170,12 @@ impl OfferSummary {
 
 impl StageCounts {
     fn new(tally: &OfferTally, stage: usize) -> Self {
-        use MachineProgress::{Failed, Forgiven, Installing, Silent, Succeeded};
+        use MachineProgress::{Failed, Forgiven, Installing, Silent, Stranded, Succeeded, Unhealthy};
         let count = |counted: &[_]| tally.count(|share| share.is_in(stage) && counted.contains(&share.progress));
         Self {
             machines: tally.count(|share| share.is_in(stage)),
             succeeded: count(&[Succeeded]),
-            failed: count(&[Failed, Silent, Forgiven]),
+            failed: count(&[Failed, Unhealthy, Stranded, Silent, Forgiven]),
             installing: count(&[Installing]),
         }
     }

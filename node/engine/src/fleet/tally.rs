@@ -30,7 +30,11 @@ pub enum MachineProgress {
     Deferred,
     Installing,
     Succeeded,
+    /// The release has succeeded, and fails its health check now. Counts as a failure while the rollout is under way.
+    Unhealthy,
     Failed,
+    /// The release has failed and stays, because it is irreversible. One such failure halts the offer.
+    Stranded,
     /// The machine began, and has been silent for longer than the channel's `silence_s`. Counts as a failure.
     Silent,
     /// The machine failed before an operator resumed the offer.
@@ -40,12 +44,17 @@ pub enum MachineProgress {
 impl MachineProgress {
     /// Whether this counts against the release.
     pub fn is_failure(self) -> bool {
-        matches!(self, Self::Failed | Self::Silent)
+        matches!(self, Self::Failed | Self::Stranded | Self::Silent)
     }
 
     /// Whether this is a result that counts.
     pub fn has_ended(self) -> bool {
-        self == Self::Succeeded || self.is_failure()
+        self.is_installed() || self.is_failure()
+    }
+
+    /// Whether the release has passed its probation on the machine.
+    pub fn is_installed(self) -> bool {
+        matches!(self, Self::Succeeded | Self::Unhealthy)
     }
 }
 
@@ -97,11 +106,11 @@ impl OfferTally {
 
     /// The totals of all stages, of which `open` are open.
     pub fn totals(&self, open: usize) -> InstallTally {
-        use MachineProgress::{Failed, Forgiven, Installing, Silent, Succeeded};
+        use MachineProgress::{Failed, Forgiven, Installing, Silent, Stranded};
         let counts = |share: OfferShare| share.is_reached(open) && share.weight >= ResultWeight::Known;
         InstallTally {
-            installed: self.count(|share| share.progress == Succeeded),
-            failed: self.count(|share| matches!(share.progress, Failed | Forgiven)),
+            installed: self.count(|share| share.progress.is_installed()),
+            failed: self.count(|share| matches!(share.progress, Failed | Stranded | Forgiven)),
             pending: self.count(|share| matches!(share.progress, Installing | Silent)),
             votes: self.count(|share| counts(share) && share.progress.has_ended()),
             votes_failed: self.count(|share| counts(share) && share.progress.is_failure()),
@@ -236,11 +245,19 @@ impl ChannelRules {
         };
         let began =
             record.last.as_ref().filter(|last| last.outcome == InstallOutcome::Began && is_on_the_way(&last.version));
+        let success = match record.unhealthy.as_ref().filter(|_| runs == Some(&offer.version)) {
+            Some(fault) if is_forgiven(offer, fault.since) => MachineProgress::Forgiven,
+            Some(_) => MachineProgress::Unhealthy,
+            None => MachineProgress::Succeeded,
+        };
+        let is_stranded = record.irreversible_failure().is_some_and(|failure| is_on_the_way(&failure.version));
         match result_of(record, offer).or_else(failed_step) {
-            Some(result) if !result.has_failed => return Some(MachineProgress::Succeeded),
-            Some(result) if !is_forgiven(offer, result.at) => return Some(MachineProgress::Failed),
+            Some(result) if !result.has_failed => return Some(success),
+            Some(result) if !is_forgiven(offer, result.at) => {
+                return Some(if is_stranded { MachineProgress::Stranded } else { MachineProgress::Failed });
+            }
             // A release that was found in place runs before it has passed its probation.
-            _ if runs == Some(&offer.version) && began.is_none() => return Some(MachineProgress::Succeeded),
+            _ if runs == Some(&offer.version) && began.is_none() && !is_stranded => return Some(success),
             Some(_) if began.is_none() => return Some(MachineProgress::Forgiven),
             _ => {}
         }

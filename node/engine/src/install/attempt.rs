@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use semver::Version;
 use updraft_protocol::release::Release;
 
 use super::hook::HookPoll;
 use super::plan::InstallCause;
 use super::probation::Probation;
-use crate::io::{InstallState, InstalledRelease};
+use crate::io::{InstallState, InstalledRelease, ReleaseStep};
 
 #[derive(Debug, Clone)]
 pub(super) struct InstallAttempt {
@@ -22,6 +23,12 @@ pub(super) struct InstallAttempt {
     pub(super) reason: Option<String>,
     /// The last output of the attempt's commands, and the number of outputs that were reported.
     pub(super) output: (String, u32),
+    /// The output of the check, step or activation that has failed last.
+    pub(super) failure_output: String,
+    /// The lowest version that can read the data of `to`.
+    pub(super) irreversible_since: Option<Version>,
+    /// Whether `to` is Updraft itself, and has yet to reach another node as its predecessor did.
+    pub(super) needs_neighbour: bool,
     pub(super) state: AttemptState,
 }
 
@@ -36,6 +43,8 @@ pub(super) enum AttemptState {
     Unpacked { release: Arc<Release>, since_ms: u64, hook: HookPoll },
     /// `current` is being switched. A target that is still running needs no start. Next: `Starting`.
     Switching { target_is_running: bool },
+    /// A release step runs. Next: `Switching` after `before-stop`; otherwise another step, `Starting` or `Failed`.
+    Stepping { step: ReleaseStep, since_ms: u64 },
     /// The activation runs. Next: `Probation`, `Failed`, or the end.
     Starting { since_ms: u64 },
     /// The health is being checked. With `may_start`, the program may not be running yet, so a failed check
@@ -55,7 +64,19 @@ impl InstallAttempt {
         to: InstalledRelease,
     ) -> Self {
         let state = AttemptState::Switching { target_is_running: false };
-        Self { transaction, cause, from, to, starts: 0, reason: None, output: (String::new(), 0), state }
+        Self {
+            transaction,
+            cause,
+            from,
+            to,
+            starts: 0,
+            reason: None,
+            output: (String::new(), 0),
+            failure_output: String::new(),
+            irreversible_since: None,
+            needs_neighbour: false,
+            state,
+        }
     }
 
     /// The release whose artifact the attempt needs; `None` from the switch on.
@@ -75,11 +96,14 @@ impl InstallAttempt {
             AttemptState::Unpacking { .. } | AttemptState::Unpacked { .. } => InstallState::Verified,
             _ if self.cause == InstallCause::Restart => InstallState::Committed,
             _ if self.cause.is_rollback() => InstallState::RollingBack,
-            AttemptState::Switching { .. } => InstallState::Armed,
-            AttemptState::Probation { .. } => InstallState::Probation,
-            AttemptState::Starting { .. } | AttemptState::Backoff | AttemptState::Failed { .. } => {
-                InstallState::Switched
+            AttemptState::Switching { .. } | AttemptState::Stepping { step: ReleaseStep::BeforeStop, .. } => {
+                InstallState::Armed
             }
+            AttemptState::Probation { .. } => InstallState::Probation,
+            AttemptState::Stepping { .. }
+            | AttemptState::Starting { .. }
+            | AttemptState::Backoff
+            | AttemptState::Failed { .. } => InstallState::Switched,
         }
     }
 }

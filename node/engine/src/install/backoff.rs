@@ -6,7 +6,7 @@ use updraft_protocol::time::UtcTime;
 use super::Subscription;
 use super::attempt::AttemptState;
 use super::plan::ReleaseBackoff;
-use crate::io::{EventKind, InstalledRelease, Now, WallTimer};
+use crate::io::{EventKind, InstallState, InstalledRelease, Now, WallTimer};
 
 /// Backoff after a problem on the machine. Doubles with each failure in a row.
 const INITIAL_BACKOFF_MS: u64 = 5_000;
@@ -93,7 +93,7 @@ impl Subscription {
     /// Postpones the current step. Before the switch the attempt ends, so that a newer release can take its place.
     pub(super) fn retry_later(&mut self, reason: &str, now_ms: u64) {
         let Some(attempt) = &self.attempt else { return };
-        let is_switched = attempt.cause.is_rollback() || matches!(attempt.state, AttemptState::Starting { .. });
+        let is_switched = attempt.cause.is_rollback() || attempt.word() == InstallState::Switched;
         self.back_off(attempt.to.clone(), reason, now_ms);
         match &mut self.attempt {
             Some(attempt) if is_switched => attempt.state = AttemptState::Backoff,

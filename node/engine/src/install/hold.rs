@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use semver::Version;
-use updraft_protocol::release::same_precedence;
+use updraft_protocol::release::may_name;
 
 /// Versions that may be held at a time for one product. Bounds memory and the table.
 pub const MAX_HELD_VERSIONS: usize = 64;
@@ -23,12 +23,13 @@ pub struct Holds {
 impl Holds {
     /// The reason of the hold on this very version.
     pub fn of_version(&self, version: &Version) -> Option<&String> {
-        self.versions.get(&self.spelled(version))
+        self.versions.iter().find(|(held, _)| may_name(held, version)).map(|(_, reason)| reason)
     }
 
-    /// A version as its hold names it: `1.1.0` and `1.1.0+5` are the same release.
+    /// A version as its hold names it: an operator may leave out the build metadata, or add it.
     pub(super) fn spelled(&self, version: &Version) -> Version {
-        self.versions.keys().find(|held| same_precedence(held, version)).unwrap_or(version).clone()
+        let is_alike = |held: &&Version| may_name(held, version) || may_name(version, held);
+        self.versions.keys().find(is_alike).filter(|_| !self.versions.contains_key(version)).unwrap_or(version).clone()
     }
 
     /// Holds `version`, or everything. False where nothing changed.
@@ -67,5 +68,14 @@ mod tests {
         holds.add(Some(&version("1.1.0")), "slow");
         assert_eq!(holds.of_version(&version("1.1.0+5")).map(String::as_str), Some("slow"));
         assert_eq!(holds.of_version(&version("1.1.0-rc.1")), None);
+    }
+
+    #[test]
+    fn a_hold_on_a_revision_lets_the_next_one_pass() {
+        let version = |text: &str| text.parse::<Version>().expect("a version");
+        let mut holds = Holds::default();
+        holds.add(Some(&version("1.1.0+2")), "slow");
+        let is_held = ["1.1.0", "1.1.0+2", "1.1.0+3"].map(|text| holds.of_version(&version(text)).is_some());
+        assert_eq!(is_held, [false, true, false]);
     }
 }

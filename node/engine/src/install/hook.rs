@@ -6,8 +6,8 @@ use updraft_protocol::time::UtcTime;
 
 use super::Subscription;
 use super::attempt::{AttemptState, InstallAttempt};
+use super::health::WATCHDOG_MS;
 use super::plan::GateReason;
-use super::probation::WATCHDOG_MS;
 use crate::io::{HookDeferral, InstallEffect, Now};
 
 /// Interval between two runs of the hook. So an approval is hardly older than this when the release starts.

@@ -156,7 +156,7 @@ impl Subscription {
             let state = self.state();
             return Err(format!("{product} is being installed right now ({state}); try again in a moment").into());
         }
-        let current = self.on_probation().or(self.installed.as_ref()).cloned();
+        let current = self.on_probation().or(self.installed.as_ref()).or(self.running()).cloned();
         let current = current.ok_or_else(|| RollbackRefusal::NoOlderRelease(product.clone()).to_string())?;
         let kept = self.installed.iter().chain(&self.previous).chain(kept).cloned().collect();
         let request = RollbackRequest { current, kept, to: options.to.clone(), force: options.force };
@@ -178,7 +178,7 @@ impl Subscription {
         self.request = Some(OperatorRequest { id, install: None, result: None });
         self.abandon();
         let rollback = InstallAttempt::new(transaction, InstallCause::OperatorRollback, Some(left), to);
-        self.roll_back(rollback, "an operator asked for it", false);
+        self.roll_back(rollback, "an operator asked for it", false, context.now.mono_ms);
         Ok(())
     }
 

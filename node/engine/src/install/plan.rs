@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use semver::Version;
 use updraft_protocol::digest::Digest;
-use updraft_protocol::release::{Release, same_precedence};
+use updraft_protocol::release::{Release, may_name};
 use updraft_protocol::rollout::{ChannelPolicy, Offer};
 use updraft_protocol::time::UtcTime;
 
@@ -149,7 +149,8 @@ impl<'a> Planner<'a> {
     fn choose_action(&self, update: Option<(InstallCause, PlanAction)>) -> Option<(InstallCause, PlanAction)> {
         let input = self.input;
         let fall_back = |left: &InstalledRelease| {
-            PlanAction::RollBack(input.rollback_target.filter(|installed| *installed != left).cloned())
+            let can_run = |target: &&InstalledRelease| *target != left && Some(&target.version) >= input.min_version;
+            PlanAction::RollBack(input.rollback_target.filter(can_run).cloned())
         };
         let is_removal = matches!(update, Some((_, PlanAction::Remove { waits_for: None })));
         match input.situation {
@@ -290,13 +291,17 @@ impl<'a> Planner<'a> {
             None => others
                 .find(|other| other.version < current.version || Some(*other) == self.input.rollback_target)
                 .ok_or(RollbackRefusal::NoOlderRelease(product))?,
-            Some(to) if same_precedence(to, &current.version) => {
+            Some(to) if may_name(to, &current.version) && others.clone().all(|other| other.version != *to) => {
                 return Err(RollbackRefusal::RunsAlready(product, to.clone()));
             }
-            Some(to) => others.clone().find(|other| same_precedence(&other.version, to)).ok_or_else(|| {
-                let kept: BTreeSet<Version> = others.map(|other| other.version.clone()).collect();
-                RollbackRefusal::NotKept(product, to.clone(), kept)
-            })?,
+            Some(to) => others
+                .clone()
+                .filter(|other| may_name(to, &other.version))
+                .min_by_key(|other| other.version != *to)
+                .ok_or_else(|| {
+                    let kept: BTreeSet<Version> = others.map(|other| other.version.clone()).collect();
+                    RollbackRefusal::NotKept(product, to.clone(), kept)
+                })?,
         };
         let plan = self.evaluate(&Candidate::new(InstallCause::OperatorRollback, Some(&to.version)));
         let closed = plan.closed().next().filter(|_| !request.force);

@@ -66,7 +66,10 @@ impl Subscription {
             installed: self.installed.as_ref().map(|installed| &installed.version),
             rollback_target: self.installed.as_ref(),
             is_from_other_channel: self.source_channel.as_ref().is_some_and(|source| *source != spec.channel),
+            min_version: self.min_version.as_ref(),
+            package_version: self.settings.package_version.as_ref(),
             damage: self.damage(),
+            is_unhealthy: self.fault.is_some(),
             situation: self.situation(),
             assignment: &self.assignment,
             predecessor: self.predecessor.as_ref(),
@@ -138,7 +141,7 @@ impl Subscription {
                 self.begin_install(*cause, release, transaction, patch);
                 self.switch_when_cleared(waits_for.as_ref(), now);
             }
-            Some((cause, PlanAction::RollBack(to))) => self.leave_current(*cause, to.clone()),
+            Some((cause, PlanAction::RollBack(to))) => self.leave_current(*cause, to.clone(), now.mono_ms),
             Some((_, PlanAction::Start)) => self.restart_program(transaction(), now.mono_ms),
             Some((_, PlanAction::Stop)) => {
                 self.abandon();
@@ -165,7 +168,7 @@ impl Subscription {
         }
         self.abandon();
         let attempt = InstallAttempt::new(transaction(), cause, self.installed.clone(), super::tree_of(release));
-        self.attempt = Some(attempt);
+        self.attempt = Some(InstallAttempt { irreversible_since: release.irreversible_since.clone(), ..attempt });
         self.enter(AttemptState::Fetching { release: release.clone(), patch_error: None });
         // At a retry, the download is complete already.
         if self.backoffs.iter().all(|backoff| backoff.artifact != release.artifact) {
@@ -190,7 +193,7 @@ impl Subscription {
                 if self.install_request().is_some() {
                     self.unhold(Some(&version));
                 }
-                self.switch(false);
+                self.switch(false, now.mono_ms);
             }
         }
     }
@@ -218,7 +221,10 @@ impl Subscription {
     /// The version for which this machine needs its turn in a rolling update, and whether that install has begun.
     pub(crate) fn needs_turn(&self) -> Option<(&Version, bool)> {
         let release = self.attempt.as_ref().map(|attempt| &attempt.to).or(self.installed.as_ref())?;
-        let has_begun = self.is_switching() && (self.installed.is_some() || self.predecessor.is_some());
+        // The turn lasts until the machine is back in service, or is known to be unhealthy.
+        let is_returning = self.is_out_of_service && self.monitor.is_some() && self.fault.is_none();
+        let has_begun =
+            (self.is_switching() || is_returning) && (self.installed.is_some() || self.predecessor.is_some());
         let is_next = matches!(self.pending_change(), Some((_, Some(GateName::Turn)) | (InstallCause::Replace, None)));
         (self.takes_turns && (has_begun || is_next)).then_some((&release.version, has_begun))
     }

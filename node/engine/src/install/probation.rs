@@ -1,87 +1,50 @@
-//! The probation of a new release: for some time its health is checked again and again.
+//! The probation of a new release: once it is healthy, it must stay so for some time.
 //!
-//! The release passes if the last checks after that time succeed. It fails if the release was never healthy in that time, or
-//! became unhealthy. After a restart of the node, the release has the full time again to become healthy, because
-//! the machine may have restarted too. Only time in which the node was watching counts: not sleep, not a stopped
-//! node, not a changed clock.
+//! The release passes if the last checks after that time succeed. It fails as soon as it is unhealthy. After a restart
+//! of the node, the release has the full time again to become healthy, because the machine may have restarted too.
 
-use crate::io::HealthPolicy;
+use super::health::{HealthStatus, HealthTracker, WATCHDOG_MS};
+use crate::io::{CheckRequest, CheckResult, HealthPolicy};
 
-/// Most milliseconds that count between two calls. If more passed, nobody was watching.
-const MAX_STEP_MS: u64 = 5_000;
-/// Milliseconds after its deadline at which a check that is not answered counts as failed.
-pub(super) const WATCHDOG_MS: u64 = 15_000;
 /// Milliseconds of probation between two journal lines. After a crash, at most this much is repeated.
 const JOURNAL_MS: u64 = 5_000;
+/// Interval at which the supervisor of a service is asked for a crash, however seldom the probe runs.
+const CRASH_INTERVAL_MS: u64 = 2_000;
 
 /// The next action in a probation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum ProbationStatus {
     /// Nothing to do now.
     Wait,
-    /// Run the check with this number.
-    Check(u32),
+    Check(CheckRequest),
     /// The release proved itself.
     Passed,
     Failed(String),
 }
 
-#[derive(Debug, Clone, Copy)]
-struct PendingCheck {
-    at_ms: u64,
-    after_the_end: bool,
-}
-
 /// A probation that is under way.
 #[derive(Debug, Clone)]
 pub(super) struct Probation {
-    health: HealthPolicy,
+    pub(super) health: HealthTracker,
     remaining_ms: u64,
-    /// Time that is left to become healthy in.
-    startup_ms: u64,
     overtime_ms: u64,
-    seen_ms: u64,
     journalled_ms: u64,
-    number: u32,
-    pending: Option<PendingCheck>,
-    next_ms: u64,
-    successes: u32,
-    failures: u32,
-    was_healthy: bool,
-    confirmed: bool,
-    last_failure: Option<String>,
+    /// Whether the last probe was requested after the end of the time.
+    is_final: bool,
 }
 
 impl Probation {
     /// Begins a probation, or continues one of an earlier run of the node.
-    pub(super) fn new(health: HealthPolicy, left_ms: Option<u64>, now_ms: u64) -> Self {
-        // After a restart, the release needs enough time to become healthy again.
-        let row_ms = health.interval_ms.saturating_mul(u64::from(health.successes)).saturating_add(health.timeout_ms);
-        let remaining_ms = left_ms.map_or(health.probation_ms, |left| left.max(row_ms).min(health.probation_ms));
-        Self {
-            startup_ms: health.probation_ms,
-            health,
-            remaining_ms,
-            overtime_ms: 0,
-            seen_ms: now_ms,
-            journalled_ms: remaining_ms,
-            number: 0,
-            pending: None,
-            next_ms: now_ms,
-            successes: 0,
-            failures: 0,
-            was_healthy: false,
-            confirmed: false,
-            last_failure: None,
-        }
+    pub(super) fn new(policy: HealthPolicy, left_ms: Option<u64>, is_own_start: bool, now_ms: u64) -> Self {
+        // After a restart, the release is watched for a full row of checks at least.
+        let row_ms = policy.interval_ms.saturating_mul(u64::from(policy.successes)).saturating_add(policy.timeout_ms);
+        let remaining_ms = left_ms.map_or(policy.probation_ms, |left| left.max(row_ms).min(policy.probation_ms));
+        let health = HealthTracker::new(policy, is_own_start, now_ms);
+        Self { health, remaining_ms, overtime_ms: 0, journalled_ms: remaining_ms, is_final: false }
     }
 
     pub(super) fn remaining_ms(&self) -> u64 {
         self.remaining_ms
-    }
-
-    pub(super) fn health(&self) -> &HealthPolicy {
-        &self.health
     }
 
     /// Whether the remaining time is due for the journal. If so, it counts as written.
@@ -94,78 +57,40 @@ impl Probation {
     }
 
     /// Records the result of the check with this number.
-    pub(super) fn record(&mut self, number: u32, result: Result<(), String>) {
-        let Some(pending) = self.pending.filter(|_| number == self.number) else { return };
-        self.pending = None;
-        match result {
-            Ok(()) => {
-                self.successes += 1;
-                self.failures = 0;
-                self.confirmed |= pending.after_the_end;
-                self.was_healthy |= self.successes >= self.health.successes;
-            }
-            Err(reason) => {
-                self.successes = 0;
-                self.failures += 1;
-                self.confirmed = false;
-                self.last_failure = Some(reason);
-            }
-        }
+    pub(super) fn record(&mut self, number: u32, result: CheckResult) {
+        self.health.record(number, result);
     }
 
-    /// Advances the time, and returns the next action.
-    pub(super) fn poll(&mut self, now_ms: u64) -> ProbationStatus {
-        let step_ms = now_ms.saturating_sub(self.seen_ms).min(MAX_STEP_MS);
-        self.seen_ms = self.seen_ms.max(now_ms);
-        if self.was_healthy {
+    /// Advances the time, and returns the next action. `has_supervisor` is true if a service manager knows of crashes.
+    pub(super) fn poll(&mut self, has_supervisor: bool, now_ms: u64) -> ProbationStatus {
+        let step_ms = self.health.advance(now_ms);
+        if self.health.status == HealthStatus::Healthy || self.health.successes > 0 {
             self.overtime_ms = self.overtime_ms.saturating_add(step_ms.saturating_sub(self.remaining_ms));
-        }
-        self.startup_ms = self.startup_ms.saturating_sub(step_ms);
-        self.remaining_ms = self.remaining_ms.saturating_sub(step_ms);
-        if let Some(pending) = self.pending {
-            let timeout_ms = self.health.timeout_ms.saturating_add(WATCHDOG_MS);
-            if now_ms.saturating_sub(pending.at_ms) < timeout_ms {
-                return ProbationStatus::Wait;
-            }
-            self.record(self.number, Err("the health check did not end".to_owned()));
+            self.remaining_ms = self.remaining_ms.saturating_sub(step_ms);
         }
         if let Some(verdict) = self.verdict() {
             return verdict;
         }
-        let after_the_end = self.remaining_ms == 0;
         // The final check runs at once.
-        let at_once = after_the_end && self.failures == 0 && !self.confirmed;
-        if now_ms < self.next_ms && !at_once {
-            return ProbationStatus::Wait;
-        }
-        self.number = self.number.wrapping_add(1);
-        self.pending = Some(PendingCheck { at_ms: now_ms, after_the_end });
-        self.next_ms = now_ms.saturating_add(self.health.interval_ms);
-        ProbationStatus::Check(self.number)
+        let is_over = self.remaining_ms == 0;
+        let interval_ms =
+            if is_over && !self.is_final && self.health.failures == 0 { 0 } else { self.health.policy.interval_ms };
+        let request = self.health.next_check(interval_ms, has_supervisor.then_some(CRASH_INTERVAL_MS), now_ms);
+        self.is_final |= is_over && request.is_some_and(|request| request.is_probe);
+        request.map_or(ProbationStatus::Wait, ProbationStatus::Check)
     }
 
     fn verdict(&self) -> Option<ProbationStatus> {
-        let why = || self.last_failure.clone().unwrap_or_else(|| "no health check succeeded".to_owned());
-        if self.was_healthy && self.failures >= self.health.failures {
-            return Some(ProbationStatus::Failed(why()));
+        let (health, policy) = (&self.health, &self.health.policy);
+        let rows = u64::from(policy.successes) + u64::from(policy.failures);
+        let round_ms = policy.interval_ms.saturating_add(policy.timeout_ms).saturating_add(WATCHDOG_MS);
+        match &health.status {
+            HealthStatus::Unhealthy(reason) => Some(ProbationStatus::Failed(reason.clone())),
+            _ if health.is_pending() => None,
+            _ if self.is_final && health.successes >= policy.successes => Some(ProbationStatus::Passed),
+            _ => (self.overtime_ms > rows.saturating_mul(round_ms))
+                .then(|| ProbationStatus::Failed(format!("its health kept changing: {}", health.failure_reason()))),
         }
-        if self.remaining_ms > 0 {
-            return None;
-        }
-        if !self.was_healthy && self.startup_ms > 0 {
-            return None;
-        }
-        if !self.was_healthy {
-            let seconds = self.health.probation_ms.div_ceil(1_000);
-            return Some(ProbationStatus::Failed(format!("it was not healthy within {seconds} s: {}", why())));
-        }
-        if self.confirmed && self.successes >= self.health.successes {
-            return Some(ProbationStatus::Passed);
-        }
-        let rows = u64::from(self.health.successes) + u64::from(self.health.failures);
-        let round_ms = self.health.interval_ms.saturating_add(self.health.timeout_ms).saturating_add(WATCHDOG_MS);
-        (self.overtime_ms > rows.saturating_mul(round_ms))
-            .then(|| ProbationStatus::Failed(format!("its health kept changing: {}", why())))
     }
 }
 
@@ -176,26 +101,28 @@ mod tests {
 
     fn health() -> HealthPolicy {
         HealthPolicy {
-            check: HealthProbe::Unit("app.service".to_owned()),
+            check: HealthProbe::Units(vec!["app.service".to_owned()]),
             interval_ms: 1_000,
             timeout_ms: 500,
             successes: 2,
             failures: 2,
+            monitor_interval_ms: 60_000,
+            start_timeout_ms: 10_000,
             probation_ms: 10_000,
         }
     }
 
+    fn probation(left_ms: Option<u64>, now_ms: u64) -> Probation {
+        Probation::new(health(), left_ms, left_ms.is_none(), now_ms)
+    }
+
     /// Runs a probation in steps of 100 ms; `check` says how each check ends, by its time.
-    fn run(
-        mut probation: Probation,
-        from_ms: u64,
-        check: impl Fn(u64) -> Result<(), String>,
-    ) -> (u64, ProbationStatus) {
+    fn run(mut probation: Probation, from_ms: u64, check: impl Fn(u64) -> CheckResult) -> (u64, ProbationStatus) {
         let mut now_ms = from_ms;
         loop {
-            match probation.poll(now_ms) {
+            match probation.poll(true, now_ms) {
                 ProbationStatus::Wait => {}
-                ProbationStatus::Check(number) => probation.record(number, check(now_ms)),
+                ProbationStatus::Check(request) => probation.record(request.number, check(now_ms)),
                 end => return (now_ms - from_ms, end),
             }
             now_ms += 100;
@@ -203,75 +130,99 @@ mod tests {
         }
     }
 
-    fn ill() -> Result<(), String> {
-        Err("it answered 500".to_owned())
+    fn well() -> CheckResult {
+        CheckResult::default()
+    }
+
+    fn ill() -> CheckResult {
+        CheckResult::failed("it answered 500")
+    }
+
+    #[test]
+    fn a_crash_ends_the_probation_however_long_it_and_its_interval_are() {
+        let slow = HealthPolicy { interval_ms: 60_000, start_timeout_ms: 120_000, probation_ms: 120_000, ..health() };
+        let check = |now| CheckResult { has_crashed: now >= 500, ..ill() };
+        let (took_ms, end) = run(Probation::new(slow.clone(), None, true, 0), 0, check);
+        assert!(matches!(end, ProbationStatus::Failed(_)) && took_ms <= CRASH_INTERVAL_MS + 100, "{took_ms} {end:?}");
+        // After a boot, a service may crash until its database runs.
+        let boot = |now| if now < 10_000 { check(now) } else { well() };
+        assert_eq!(run(Probation::new(slow, None, false, 0), 0, boot).1, ProbationStatus::Passed);
+    }
+
+    #[test]
+    fn the_time_to_start_is_not_taken_from_the_time_to_watch() {
+        let slow_start = || Probation::new(HealthPolicy { start_timeout_ms: 60_000, ..health() }, None, true, 0);
+        let (took_ms, end) = run(slow_start(), 0, |now| if now < 50_000 { ill() } else { well() });
+        assert!(end == ProbationStatus::Passed && (60_000..61_000).contains(&took_ms), "{took_ms} {end:?}");
+        let long_watch = Probation::new(HealthPolicy { probation_ms: 600_000, ..health() }, None, true, 0);
+        assert!(run(long_watch, 0, |_| ill()).0 <= 10_200);
     }
 
     #[test]
     fn a_healthy_release_passes_when_its_time_is_over_and_not_before() {
-        let (took_ms, end) = run(Probation::new(health(), None, 7), 7, |_| Ok(()));
+        let (took_ms, end) = run(probation(None, 7), 7, |_| well());
         assert_eq!(end, ProbationStatus::Passed);
         assert!((10_000..10_300).contains(&took_ms), "{took_ms}");
     }
 
     #[test]
     fn a_release_may_take_its_time_to_start() {
-        let (_, end) = run(Probation::new(health(), None, 0), 0, |now| if now < 6_000 { ill() } else { Ok(()) });
+        let (_, end) = run(probation(None, 0), 0, |now| if now < 6_000 { ill() } else { well() });
         assert_eq!(end, ProbationStatus::Passed);
     }
 
     #[test]
     fn a_release_that_never_gets_healthy_fails_at_the_end() {
-        let (took_ms, end) = run(Probation::new(health(), None, 0), 0, |_| ill());
+        let (took_ms, end) = run(probation(None, 0), 0, |_| ill());
         assert_eq!(end, ProbationStatus::Failed("it was not healthy within 10 s: it answered 500".to_owned()));
         assert!(took_ms <= 10_200, "{took_ms}");
     }
 
     #[test]
     fn a_release_that_falls_ill_fails_at_once_and_a_hiccup_is_forgiven() {
-        let (took_ms, end) = run(Probation::new(health(), None, 0), 0, |now| if now < 4_000 { Ok(()) } else { ill() });
+        let (took_ms, end) = run(probation(None, 0), 0, |now| if now < 4_000 { well() } else { ill() });
         assert_eq!(end, ProbationStatus::Failed("it answered 500".to_owned()));
         assert!(took_ms < 6_000, "{took_ms}");
-        let hiccup = |now| if (4_000..5_000).contains(&now) { ill() } else { Ok(()) };
-        assert_eq!(run(Probation::new(health(), None, 0), 0, hiccup).1, ProbationStatus::Passed);
+        let hiccup = |now| if (4_000..5_000).contains(&now) { ill() } else { well() };
+        assert_eq!(run(probation(None, 0), 0, hiccup).1, ProbationStatus::Passed);
     }
 
     #[test]
     fn a_release_whose_health_keeps_changing_does_not_stay_on_probation_for_ever() {
-        let flapping = |now: u64| if now < 3_000 || (now / 1_000).is_multiple_of(2) { Ok(()) } else { ill() };
-        let (took_ms, end) = run(Probation::new(health(), None, 0), 0, flapping);
+        let flapping = |now: u64| if now < 3_000 || (now / 1_000).is_multiple_of(2) { well() } else { ill() };
+        let (took_ms, end) = run(probation(None, 0), 0, flapping);
         assert!(matches!(end, ProbationStatus::Failed(_)), "{end:?}");
         assert!(took_ms < 200_000, "{took_ms}");
     }
 
     #[test]
     fn a_jump_of_the_clock_is_no_time_that_anybody_watched() {
-        let mut probation = Probation::new(health(), None, 0);
-        assert_eq!(probation.poll(0), ProbationStatus::Check(1));
-        probation.record(1, Ok(()));
-        assert_eq!(probation.poll(1_000_000_000), ProbationStatus::Check(2));
-        probation.record(2, Ok(()));
-        assert_eq!(probation.poll(1_000_000_000), ProbationStatus::Wait);
+        let mut probation = probation(None, 0);
+        assert!(matches!(probation.poll(false, 0), ProbationStatus::Check(_)));
+        probation.record(1, well());
+        assert!(matches!(probation.poll(false, 1_000_000_000), ProbationStatus::Check(_)));
+        probation.record(2, well());
+        assert_eq!(probation.poll(false, 1_000_000_000), ProbationStatus::Wait);
         assert_eq!(probation.remaining_ms(), 5_000);
         // Backwards it waits no longer than it would have.
-        assert_eq!(probation.poll(0), ProbationStatus::Wait);
+        assert_eq!(probation.poll(false, 0), ProbationStatus::Wait);
         assert_eq!(probation.remaining_ms(), 5_000);
     }
 
     #[test]
     fn what_is_left_after_a_restart_is_enough_to_become_healthy_in() {
-        let probation = Probation::new(health(), Some(1), 0);
-        assert_eq!(probation.remaining_ms(), 2_500);
-        assert_eq!(run(probation, 0, |_| Ok(())).1, ProbationStatus::Passed);
-        assert_eq!(Probation::new(health(), Some(u64::MAX), 0).remaining_ms(), 10_000);
+        let short = probation(Some(1), 0);
+        assert_eq!(short.remaining_ms(), 2_500);
+        assert_eq!(run(short, 0, |_| well()).1, ProbationStatus::Passed);
+        assert_eq!(probation(Some(u64::MAX), 0).remaining_ms(), 10_000);
     }
 
     #[test]
     fn what_goes_on_after_a_restart_has_its_time_to_become_healthy_in() {
-        let left = || Probation::new(health(), Some(1_000), 0);
-        let (took_ms, end) = run(left(), 0, |now| if now < 7_000 { ill() } else { Ok(()) });
+        let left = || probation(Some(1_000), 0);
+        let (took_ms, end) = run(left(), 0, |now| if now < 7_000 { ill() } else { well() });
         assert_eq!(end, ProbationStatus::Passed);
-        assert!((8_000..9_500).contains(&took_ms), "{took_ms}");
+        assert!((9_500..10_000).contains(&took_ms), "{took_ms}");
         let (took_ms, end) = run(left(), 0, |_| ill());
         assert_eq!(end, ProbationStatus::Failed("it was not healthy within 10 s: it answered 500".to_owned()));
         assert!((10_000..10_200).contains(&took_ms), "{took_ms}");
@@ -279,10 +230,10 @@ mod tests {
 
     #[test]
     fn a_check_that_is_never_answered_counts_as_failed() {
-        let mut probation = Probation::new(health(), None, 0);
+        let mut probation = probation(None, 0);
         let mut asked = 0;
         for now_ms in (0..400_000).step_by(100) {
-            match probation.poll(now_ms) {
+            match probation.poll(false, now_ms) {
                 ProbationStatus::Wait => {}
                 ProbationStatus::Check(_) => asked += 1,
                 end => {

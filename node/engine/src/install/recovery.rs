@@ -13,6 +13,7 @@ use super::attempt::{AttemptState, InstallAttempt};
 use super::backoff::{QuarantineEntry, RESTORED_FAILURES};
 use super::inspection::InspectionState;
 use super::plan::{Assignment, InstallCause};
+use super::steps::ProbationStart;
 use super::{Holds, ProgramState, Subscription, SubscriptionSpec, release_dir};
 use crate::io::{
     ActivationSettings, DiskState, InstallDirection, InstallState, InstalledRelease, JournalEntry, ProgramFault,
@@ -65,20 +66,30 @@ impl Subscription {
             last: journal.as_ref().and_then(|entry| entry.last.clone()),
             results: journal.as_ref().map(|entry| entry.results.clone()).unwrap_or_default(),
             takes_turns: false,
+            has_neighbour: false,
+            min_version: journal.as_ref().and_then(|entry| entry.min_version.clone()),
             assignment: Assignment::Followed,
             predecessor: None,
             source_channel,
             program: if is_suspended { ProgramState::Ended } else { ProgramState::Unchecked },
             attempt: None,
+            monitor: None,
+            fault: journal.as_ref().and_then(|entry| entry.unhealthy.clone()),
+            is_out_of_service: journal.as_ref().is_some_and(|entry| entry.is_out_of_service),
             journal: journal.clone(),
             quarantine: quarantine.into_iter().map(|(artifact, reason)| (artifact, restored(reason))).collect(),
             backoffs: Vec::new(),
             inspection: InspectionState::default(),
             effects: Vec::new(),
         };
-        match journal.filter(|entry| entry.state.is_uninterruptible()) {
-            Some(entry) => subscription.resume(&entry, &disk, now_ms),
-            None => subscription.follow_disk(None, &disk, now_ms),
+        if let Some(entry) = journal.filter(|entry| entry.state.is_uninterruptible()) {
+            subscription.resume(&entry, &disk, now_ms);
+        } else {
+            subscription.give_up_installed();
+            // The launcher has put a newer package in the place of the installed release.
+            let package = subscription.settings.package_version.as_ref().filter(|_| disk.current.is_none());
+            subscription.installed.take_if(|installed| Some(&installed.version) < package);
+            subscription.follow_disk(None, &disk, now_ms);
         }
         if !subscription.is_busy() {
             // The node may have been killed while it unpacked, or before it removed what a commit left.
@@ -112,15 +123,20 @@ impl Subscription {
         let is_repeated = cause.is_rollback() || !is_switched;
         // A repeated switch counts the start itself.
         let counted = starts.saturating_sub(u32::from(is_repeated));
-        self.attempt = Some(InstallAttempt { starts: counted, reason: entry.reason.clone(), ..attempt });
+        let (reason, irreversible_since) = (entry.reason.clone(), entry.irreversible_since.clone());
+        let needs_neighbour = entry.needs_neighbour;
+        self.attempt = Some(InstallAttempt { starts: counted, reason, irreversible_since, needs_neighbour, ..attempt });
+        if is_switched && cause != InstallCause::Adoption {
+            self.note_switched();
+        }
         self.unproven = Some(to).filter(|_| cause == InstallCause::Adoption);
-        let is_unit = matches!(self.start_method(), Some(StartMethod::Unit(_)));
+        let is_unit = matches!(self.settings.starter(), Some(StartMethod::Units(_)));
         // systemd keeps a unit running by itself.
         let has_survived = entry.state == InstallState::Probation
             && disk.program != Some(ProgramFault::Ended)
             && (is_unit || entry.is_clean_stop || cause == InstallCause::Adoption);
         if cause.is_rollback() {
-            self.switch(is_running);
+            self.switch(is_running, now_ms);
         } else if has_switched && disk.current.is_none() && !failure.is_empty() {
             // Before the first release there was only the program that installed it.
             let reason = format!("`current` was taken away while the node did not run{failure}");
@@ -129,9 +145,9 @@ impl Subscription {
             let reason = format!("it was started {} times and did not prove itself{failure}", entry.attempts);
             self.fail(InstallCause::FailureRollback, reason);
         } else if is_repeated {
-            self.switch(false);
+            self.switch(false, now_ms);
         } else if is_running || has_survived {
-            self.started(entry.remaining_ms.filter(|_| has_survived), self.is_started_by_command(), now_ms);
+            self.started(ProbationStart::Found(entry.remaining_ms.filter(|_| has_survived)), now_ms);
         } else {
             self.start(now_ms);
         }
@@ -159,25 +175,26 @@ impl Subscription {
             if to.version < left.version || self.installed.as_ref() == Some(&to) || !failure.is_empty() {
                 let rollback = InstallAttempt::new(transaction, InstallCause::FailureRollback, Some(left), to);
                 let reason = format!("`current` was rolled back from outside the node{failure}");
-                return self.roll_back(rollback, &reason, disk.started_this_node);
+                return self.roll_back(rollback, &reason, disk.started_this_node, now_ms);
             }
         }
         let tried = self.journal.as_ref().filter(|entry| !entry.state.is_uninterruptible());
         let tried = tried.filter(|entry| entry.to.as_ref().is_some_and(|to| disk.is_at(to)));
         let has_failed = self.quarantine.keys().any(|artifact| found.release_dir.ends_with(&artifact.short()));
         if self.installed.is_none() && proven.is_none() && (tried.is_some() || has_failed) {
-            // A first release stays in place although it has failed, or was yanked.
-            let yanked = tried.filter(|entry| entry.direction == InstallDirection::BackByOperator);
-            self.unproven = yanked.and_then(|entry| entry.to.clone());
+            // A first or an irreversible release stays in place although it has failed, or was yanked.
+            let stays =
+                tried.filter(|entry| entry.direction == InstallDirection::BackByOperator || self.is_past_return());
+            self.unproven = stays.and_then(|entry| entry.to.clone());
             return;
         }
         let to = proven.clone().unwrap_or(found);
-        self.unproven = Some(to.clone());
+        (self.unproven, self.fault, self.monitor) = (Some(to.clone()), None, None);
         self.attempt = Some(InstallAttempt::new(transaction, InstallCause::Adoption, self.installed.clone(), to));
-        if proven.is_some() { self.commit() } else { self.started(None, self.is_started_by_command(), now_ms) }
+        if proven.is_some() { self.commit(now_ms) } else { self.started(ProbationStart::Found(None), now_ms) }
     }
 
-    /// Completes the digest of an adopted release from the catalog. A tree with the version of another build is not
+    /// Completes the facts of an adopted release from the catalog. A tree with the version of another build is not
     /// from this repository, and does not count as installed.
     pub(super) fn identify_adopted(&mut self, view: &CatalogView, platform: &Platform) {
         let (product, attempt) = (&self.spec.product, self.attempt.as_mut().map(|attempt| &mut attempt.to));
@@ -185,6 +202,8 @@ impl Subscription {
         for tree in trees.filter(|tree| tree.artifact == Digest::ZERO) {
             let listed = view.releases_of(product).iter().find(|release| release_dir(release) == tree.release_dir);
             tree.artifact = listed.map_or(Digest::ZERO, |release| release.artifact);
+            self.min_version =
+                self.min_version.take().max(listed.and_then(|release| release.irreversible_since.clone()));
         }
         let is_foreign = |tree: &mut InstalledRelease| {
             tree.artifact == Digest::ZERO && view.release(product, &tree.version, platform).is_some()
@@ -200,13 +219,5 @@ impl Subscription {
             let remaining_ms = Some(probation.remaining_ms());
             self.amend_journal(|entry| (entry.is_clean_stop, entry.remaining_ms) = (true, remaining_ms));
         }
-    }
-
-    fn start_method(&self) -> Option<&StartMethod> {
-        self.settings.activation.as_ref().map(|activation| &activation.starter)
-    }
-
-    fn is_started_by_command(&self) -> bool {
-        matches!(self.start_method(), Some(StartMethod::Command(_)))
     }
 }

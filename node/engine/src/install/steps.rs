@@ -3,11 +3,24 @@
 use updraft_protocol::digest::Digest;
 
 use super::attempt::{AttemptState, InstallAttempt};
+use super::health::WATCHDOG_MS;
 use super::hook::HookPoll;
 use super::plan::InstallCause;
-use super::probation::{Probation, ProbationStatus, WATCHDOG_MS};
+use super::probation::{Probation, ProbationStatus};
 use super::{ProgramState, Subscription, rollback};
-use crate::io::{EventKind, FailureCause, HookContext, InstallEffect, InstallResponse, PatchStep, StepFailure};
+use crate::io::{
+    CheckResult, EventKind, FailureCause, HookContext, InstallEffect, InstallResponse, PatchStep, ReleaseStep,
+    StartMethod, StepFailure,
+};
+
+/// The way in which the release of a probation has come to run.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum ProbationStart {
+    /// The node has just started the release.
+    Own,
+    /// The release ran before the node. Holds the rest of a probation that an earlier run of the node began.
+    Found(Option<u64>),
+}
 
 impl Subscription {
     /// Handles the result of a step. A response to an earlier attempt or step is ignored.
@@ -15,19 +28,26 @@ impl Subscription {
         match response {
             InstallResponse::Staged { transaction, result } => self.staged(&transaction, result, now_ms),
             InstallResponse::HookEnded { transaction, result, output } => {
-                self.report_output(&transaction, "the pre-install hook", &output);
+                self.report_output(&transaction, "the pre-install hook", false, &output);
                 self.hook_ended(&transaction, result, now_ms);
             }
             InstallResponse::Switched { transaction, result } => self.switch_ended(&transaction, result, now_ms),
             InstallResponse::Activated { transaction, result, output } => {
-                self.report_output(&transaction, "the activation", &output);
+                self.report_output(&transaction, "the activation", result.is_err(), &output);
                 self.activated(&transaction, result, now_ms);
             }
-            InstallResponse::Checked { transaction, number, result, output } => {
-                if result.is_err() {
-                    self.report_output(&transaction, "the health check", &output);
-                }
+            InstallResponse::StepEnded { transaction, step: ReleaseStep::AfterHealthy, result, output } => {
+                self.after_healthy_ended(&transaction, result, output);
+            }
+            InstallResponse::StepEnded { transaction, step, result, output } => {
+                self.report_output(&transaction, &format!("the step {step}"), result.is_err(), &output);
+                self.release_step_ended(&transaction, step, result, now_ms);
+            }
+            InstallResponse::Checked { transaction, number, result } if self.state_of(&transaction).is_some() => {
                 self.checked(&transaction, number, result, now_ms);
+            }
+            InstallResponse::Checked { transaction, number, result } => {
+                self.monitor_checked(&transaction, number, result, now_ms);
             }
             InstallResponse::Inspected { release_dir, found } => self.inspected(&release_dir, found, now_ms),
             InstallResponse::Stopped { result } => self.program_stopped(result, now_ms),
@@ -70,8 +90,8 @@ impl Subscription {
         let Some((attempt, release)) = self.attempt.as_ref().zip(self.wanted().cloned()) else { return };
         let (transaction, release_dir) = (attempt.transaction.clone(), attempt.to.release_dir.clone());
         self.enter(AttemptState::Unpacking { release: release.clone(), is_patched: patch.is_some() });
-        let allow_setuid = self.settings.allow_setuid;
-        self.install(InstallEffect::Stage { transaction, release, patch, release_dir, allow_setuid });
+        let settings = Box::new(self.settings.clone());
+        self.install(InstallEffect::Stage { transaction, release, patch, release_dir, settings });
     }
 
     /// Whether the tree of `artifact` is being made from a patch or switched to, or waits for a retry.
@@ -120,15 +140,25 @@ impl Subscription {
         }
     }
 
-    /// Counts a start, writes it to the journal, and has `current` switched.
-    pub(super) fn switch(&mut self, target_is_running: bool) {
+    /// Counts a start, writes it to the journal, and has the running release drained and `current` switched.
+    pub(super) fn switch(&mut self, target_is_running: bool, now_ms: u64) {
         let Some(attempt) = &mut self.attempt else { return };
-        let is_new = !attempt.cause.is_rollback();
         attempt.starts = attempt.starts.saturating_add(1);
-        if !is_new {
+        if attempt.cause.is_rollback() {
             attempt.transaction = rollback::transaction(&attempt.transaction, attempt.starts);
+        } else if self.settings.starter() == Some(&StartMethod::Node) {
+            attempt.needs_neighbour |= self.has_neighbour;
         }
+        self.monitor = None;
+        if target_is_running || !self.begin_step(ReleaseStep::BeforeStop, now_ms) {
+            self.switch_link(target_is_running);
+        }
+    }
+
+    pub(super) fn switch_link(&mut self, target_is_running: bool) {
+        let Some(attempt) = &self.attempt else { return };
         let (transaction, release_dir) = (attempt.transaction.clone(), attempt.to.release_dir.clone());
+        let is_new = !attempt.cause.is_rollback();
         self.enter(AttemptState::Switching { target_is_running });
         self.install(InstallEffect::Switch { transaction, release_dir, is_new });
     }
@@ -136,12 +166,15 @@ impl Subscription {
     pub(super) fn switch_ended(&mut self, transaction: &str, result: Result<(), StepFailure>, now_ms: u64) {
         let Some(&mut AttemptState::Switching { target_is_running }) = self.state_of(transaction) else { return };
         let Some(&InstallAttempt { cause, starts, .. }) = self.attempt.as_ref() else { return };
-        self.unproven.take_if(|_| result.is_ok());
+        if result.is_ok() {
+            self.unproven = None;
+            self.note_switched();
+        }
         match result {
             Ok(()) if cause.is_rollback() && self.settings.is_exhausted(starts) => {
-                self.finish_rollback(Some("it was tried too often"));
+                self.finish_rollback(Some("it was tried too often"), now_ms);
             }
-            Ok(()) if target_is_running => self.started(None, false, now_ms),
+            Ok(()) if target_is_running => self.started(ProbationStart::Found(None), now_ms),
             Ok(()) => self.start(now_ms),
             Err(failure) if cause.is_rollback() && failure.cause == FailureCause::Release => {
                 self.rollback_target_lost(&failure.reason);
@@ -150,13 +183,28 @@ impl Subscription {
         }
     }
 
-    /// Starts the release that `current` points at.
+    /// Notes that `current` points at the attempt's release, which may run from now on and change the data.
+    pub(super) fn note_switched(&mut self) {
+        let irreversible_since = self.attempt.as_ref().and_then(|attempt| attempt.irreversible_since.clone());
+        self.min_version = self.min_version.take().max(irreversible_since);
+        self.is_out_of_service = true;
+    }
+
+    /// Starts the release that `current` points at, after the steps that come first.
     pub(super) fn start(&mut self, now_ms: u64) {
+        if !self.begin_step(ReleaseStep::OnRollback, now_ms) && !self.begin_step(ReleaseStep::BeforeStart, now_ms) {
+            self.activate(now_ms);
+        }
+    }
+
+    pub(super) fn activate(&mut self, now_ms: u64) {
         self.enter(AttemptState::Starting { since_ms: now_ms });
         self.program = ProgramState::Running;
         self.clear_findings(false);
         let (Some(attempt), Some(context)) = (&self.attempt, self.hook_context()) else { return };
-        let Some(activation) = self.settings.activation.clone() else { return self.started(None, false, now_ms) };
+        let Some(activation) = self.settings.activation.clone() else {
+            return self.started(ProbationStart::Own, now_ms);
+        };
         let (transaction, is_first) = (attempt.transaction.clone(), self.is_first_start());
         self.install(InstallEffect::Activate { transaction, activation, context, is_first });
     }
@@ -171,6 +219,7 @@ impl Subscription {
 
     /// Stops the program, so that another product can use its port.
     pub(super) fn stop_program(&mut self) {
+        self.drain();
         self.program = ProgramState::Stopping;
         self.install(InstallEffect::Stop { activation: self.settings.activation.clone() });
     }
@@ -192,14 +241,19 @@ impl Subscription {
 
     pub(super) fn hook_context(&self) -> Option<HookContext> {
         let attempt = self.attempt.as_ref()?;
-        let previous = attempt.from.as_ref().map(|from| from.version.clone());
-        Some(HookContext { product: self.spec.product.clone(), version: attempt.to.version.clone(), previous })
+        Some(HookContext::of(&self.spec.product, &attempt.to, attempt.from.as_ref()))
     }
 
     pub(super) fn activated(&mut self, transaction: &str, result: Result<(), StepFailure>, now_ms: u64) {
         let Some(AttemptState::Starting { .. }) = self.state_of(transaction) else { return };
+        match result {
+            Ok(()) => self.started(ProbationStart::Own, now_ms),
+            Err(failure) => self.start_failed(failure, now_ms),
+        }
+    }
+
+    pub(super) fn start_failed(&mut self, failure: StepFailure, now_ms: u64) {
         let Some(InstallAttempt { cause, to, .. }) = self.attempt.clone() else { return };
-        let Err(failure) = result else { return self.started(None, false, now_ms) };
         match failure.cause {
             _ if cause == InstallCause::Restart => {
                 self.attempt = None;
@@ -209,6 +263,8 @@ impl Subscription {
             // The journal could not be written, so the start was not tried.
             FailureCause::Environment => self.retry_uncounted(&failure.reason, now_ms),
             _ if cause.is_rollback() => self.rollback_start_failed(&failure, now_ms),
+            // A boot may have started the release, so that there is no way back.
+            FailureCause::Starter if self.is_past_return() => self.retry_uncounted(&failure.reason, now_ms),
             FailureCause::Starter => {
                 self.back_off(to, &failure.reason, now_ms);
                 self.fail(InstallCause::UntriedRollback, failure.reason);
@@ -225,32 +281,46 @@ impl Subscription {
         self.retry_later(reason, now_ms);
     }
 
-    /// Continues once the release runs. `remaining_ms` is the rest of a probation that an earlier run of the node began.
-    pub(super) fn started(&mut self, remaining_ms: Option<u64>, may_start: bool, now_ms: u64) {
+    /// Continues once the release runs.
+    pub(super) fn started(&mut self, start: ProbationStart, now_ms: u64) {
         match (self.attempt.as_ref().map(|attempt| attempt.cause), self.settings.health.clone()) {
             (Some(InstallCause::Restart), _) => {
                 self.reason =
                     self.attempt.take().map(|done| format!("started {} again", done.to.version)).unwrap_or_default();
                 self.amend_journal(|entry| entry.is_suspended = false);
             }
-            (Some(cause), _) if cause.is_rollback() => self.finish_rollback(None),
-            (_, None) => self.commit(),
+            (Some(cause), _) if cause.is_rollback() => self.finish_rollback(None, now_ms),
+            (_, None) => self.commit(now_ms),
             (_, Some(health)) => {
-                let probation = Box::new(Probation::new(health, remaining_ms, now_ms));
+                let (is_own, left_ms) = match start {
+                    ProbationStart::Own => (true, None),
+                    ProbationStart::Found(left_ms) => (false, left_ms),
+                };
+                let probation = Box::new(Probation::new(health, left_ms, is_own, now_ms));
+                let may_start = !is_own && matches!(self.settings.starter(), Some(StartMethod::Command(_)));
                 self.enter(AttemptState::Probation { probation, may_start });
                 self.poll_probation(now_ms);
             }
         }
     }
 
-    pub(super) fn checked(&mut self, transaction: &str, number: u32, result: Result<(), String>, now_ms: u64) {
+    pub(super) fn checked(&mut self, transaction: &str, number: u32, mut result: CheckResult, now_ms: u64) {
+        if let Some(attempt) = &mut self.attempt {
+            attempt.needs_neighbour &= !self.has_neighbour;
+            if attempt.needs_neighbour {
+                result.failure.get_or_insert("it reaches no other node, unlike the version before".to_owned());
+            }
+        }
+        if result.failure.is_some() {
+            self.report_output(transaction, "the health check", true, &result.output);
+        }
         let Some(AttemptState::Probation { probation, may_start }) = self.state_of(transaction) else { return };
-        if std::mem::take(may_start) && result.is_err() {
+        if std::mem::take(may_start) && result.failure.is_some() {
             return self.start(now_ms);
         }
-        let last = result.as_ref().map_or_else(|reason| format!("; {reason}"), |()| String::new());
         probation.record(number, result);
-        let seconds = probation.remaining_ms().div_ceil(1_000);
+        let (health, seconds) = (&probation.health, probation.remaining_ms().div_ceil(1_000));
+        let last = if health.failures > 0 { format!("; {}", health.failure_reason()) } else { String::new() };
         if let Some(attempt) = &self.attempt {
             self.reason = format!("{} is on probation, {seconds} s of it are left{last}", attempt.to.version);
         }
@@ -259,44 +329,54 @@ impl Subscription {
 
     fn poll_probation(&mut self, now_ms: u64) {
         let (Some(context), is_first) = (self.hook_context(), self.is_first_start()) else { return };
+        let has_supervisor = matches!(self.settings.starter(), Some(StartMethod::Units(_)));
         let Some(InstallAttempt { state: AttemptState::Probation { probation, .. }, transaction, .. }) =
             &mut self.attempt
         else {
             return;
         };
-        match probation.poll(now_ms) {
-            ProbationStatus::Passed => self.commit(),
+        match probation.poll(has_supervisor, now_ms) {
+            ProbationStatus::Passed => self.commit(now_ms),
             ProbationStatus::Failed(reason) => self.fail(InstallCause::FailureRollback, reason),
-            ProbationStatus::Check(number) => {
-                let health = probation.health().clone();
-                let (transaction, check, timeout_ms) = (transaction.clone(), health.check, health.timeout_ms);
-                self.install(InstallEffect::Check { transaction, number, check, timeout_ms, context, is_first });
+            ProbationStatus::Check(request) => {
+                let (transaction, settings) = (transaction.clone(), Box::new(self.settings.clone()));
+                let is_first = is_first && request.is_probe;
+                self.install(InstallEffect::Check { transaction, request, settings, context, is_first });
             }
             ProbationStatus::Wait if probation.is_journal_due() => self.write_journal(self.state(), None),
             ProbationStatus::Wait => {}
         }
     }
 
-    /// Retries a postponed step, and ends a step that has timed out.
+    /// Requests the checks that are due, retries a postponed step, and ends a step that has timed out.
     pub(crate) fn tick(&mut self, now_ms: u64) {
+        self.poll_monitor(now_ms);
         let Some(attempt) = &self.attempt else { return };
-        let timeout_ms = self.settings.activation.as_ref().map_or(0, |activation| activation.timeout_ms);
+        let start_timeout_ms = self.settings.activation.as_ref().map_or(0, |activation| activation.timeout_ms);
+        // A step may have to stop the service first.
+        let step_timeout_ms = self.settings.steps.as_ref().map_or(0, |steps| steps.timeout_ms + start_timeout_ms);
+        let is_overdue = |since_ms, timeout_ms: u64| now_ms.saturating_sub(since_ms) >= timeout_ms + WATCHDOG_MS;
         match attempt.state {
             AttemptState::Probation { .. } => self.poll_probation(now_ms),
-            AttemptState::Starting { since_ms }
-                if now_ms.saturating_sub(since_ms) >= timeout_ms.saturating_add(WATCHDOG_MS) =>
-            {
-                let failure = StepFailure { reason: "its start did not end".to_owned(), cause: FailureCause::Release };
-                self.activated(&attempt.transaction.clone(), Err(failure), now_ms);
+            AttemptState::Starting { since_ms } if is_overdue(since_ms, start_timeout_ms) => {
+                self.start_failed(
+                    StepFailure { reason: "its start did not end".to_owned(), ..StepFailure::timed_out() },
+                    now_ms,
+                );
             }
-            AttemptState::Backoff if !self.is_in_backoff(&attempt.to.artifact, now_ms) => self.switch(false),
+            AttemptState::Stepping { step, since_ms } if is_overdue(since_ms, step_timeout_ms) => {
+                self.release_step_ended(&attempt.transaction.clone(), step, Err(StepFailure::timed_out()), now_ms);
+            }
+            AttemptState::Backoff if !self.is_in_backoff(&attempt.to.artifact, now_ms) => self.switch(false, now_ms),
             _ => {}
         }
     }
 
     /// Ends the attempt: the release has passed its probation, or needs none.
-    pub(super) fn commit(&mut self) {
-        let Some(InstallAttempt { cause, to, .. }) = &self.attempt else { return };
+    pub(super) fn commit(&mut self, now_ms: u64) {
+        let Some(InstallAttempt { cause, to, state, .. }) = &self.attempt else { return };
+        let health =
+            if let AttemptState::Probation { probation, .. } = state { Some(probation.health.clone()) } else { None };
         let version = &to.version;
         let text = match &self.installed {
             _ if *cause == InstallCause::Adoption => format!("found {version} in place"),
@@ -306,5 +386,6 @@ impl Subscription {
         };
         self.clear_findings(true);
         self.end_installed(EventKind::Installed, text);
+        self.begin_monitor(health, false, now_ms);
     }
 }

@@ -9,19 +9,20 @@ use updraft_protocol::node_status::Labels;
 use updraft_protocol::time::UtcTime;
 
 use super::backoff::MAX_BACKOFF_MS;
+use super::health::WATCHDOG_MS;
 use super::maintenance::OwnWindows;
 use super::plan::{Gate, GateReason, InstallRequest, PlanAction, PlanVerdict};
-use super::probation::WATCHDOG_MS;
 use super::*;
 use crate::io::samples::release;
 use crate::io::{
-    Activation, CommandRefusal, DiskState, FailureCause, HealthPolicy, HealthProbe, Now, RollbackOptions, StartMethod,
-    StepFailure,
+    Activation, CheckResult, CommandRefusal, DiskState, FailureCause, HealthPolicy, HealthProbe, Now, RollbackOptions,
+    StartMethod, StepFailure,
 };
 
 mod any_order;
 mod attempts;
 mod damage;
+mod health;
 mod hook;
 mod operator;
 mod recovery;
@@ -44,15 +45,16 @@ fn settings() -> ActivationSettings {
         timeout_ms: 500,
         successes: 2,
         failures: 2,
+        monitor_interval_ms: 60_000,
+        start_timeout_ms: 10_000,
         probation_ms: 10_000,
     };
     let starter = StartMethod::Command(vec!["/bin/start".to_owned()]);
     ActivationSettings {
-        hook: None,
         activation: Some(Activation { starter, timeout_ms: 5_000 }),
         health: Some(health),
         max_attempts: 3,
-        allow_setuid: false,
+        ..ActivationSettings::default()
     }
 }
 
@@ -194,8 +196,9 @@ impl World {
                     }
                     self.ask(Open::Activate(transaction, self.now_ms));
                 }
-                Effect::Install { effect: InstallEffect::Check { transaction, number, .. }, .. } => {
-                    self.open.push(Open::Check(transaction, number));
+                Effect::Install { effect: InstallEffect::Check { transaction, request, .. }, .. } => {
+                    // The monitor has tests of its own.
+                    self.open.extend(self.subscription.is_busy().then_some(Open::Check(transaction, request.number)));
                 }
                 Effect::Event(event) => self.ends.push(event.kind),
                 _ => {}
@@ -406,7 +409,8 @@ impl World {
             }
             Open::Check(transaction, number) => {
                 self.last_check = Some(result.is_ok());
-                let result = result.map_err(|failure| failure.reason);
+                let result =
+                    CheckResult { failure: result.err().map(|failure| failure.reason), ..CheckResult::default() };
                 self.subscription.checked(&transaction, number, result, self.now_ms);
             }
             Open::Refused(_) => {}

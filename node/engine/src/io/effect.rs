@@ -229,3 +229,10 @@ pub struct SecurityFloor {
     /// that key. So lowering a floor on purpose takes a new root, which no online key can sign.
     pub root_version: u64,
 }
+
+impl Effect {
+    /// Whether this requests a health check, which changes nothing by itself.
+    pub(crate) fn is_health_check(&self) -> bool {
+        matches!(self, Self::Install { effect: InstallEffect::Check { .. }, .. })
+    }
+}

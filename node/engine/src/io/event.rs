@@ -55,6 +55,10 @@ pub enum EventKind {
     RolledBack,
     /// The install of a release failed on this machine, and the release is quarantined.
     InstallFailed,
+    /// A running release has begun to fail its health check, on this machine or in the seed's fleet.
+    Unhealthy,
+    /// An unhealthy release passes its health check again.
+    Healthy,
     /// An install cannot continue now, and is retried.
     InstallPostponed,
     /// A product was stopped and removed, because it is not assigned to this machine any more.
@@ -65,7 +69,7 @@ pub enum EventKind {
     FilesLeftBehind,
     /// An operator set or lifted a hold on a product or a version.
     HoldChanged,
-    /// The output of a configured command: an activation, or a health check that failed.
+    /// The output of a configured command: an activation, a step, or a health check that failed.
     CommandOutput,
     Published,
     /// Old releases were removed from a product's list of releases.
@@ -137,6 +141,7 @@ impl EventKind {
                 | Self::Installed
                 | Self::RolledBack
                 | Self::InstallFailed
+                | Self::Healthy
                 | Self::Removed
                 | Self::HoldChanged
                 | Self::Published
@@ -156,6 +161,7 @@ impl EventKind {
         matches!(
             self,
             Self::Alarm
+                | Self::Unhealthy
                 | Self::InstallDamaged
                 | Self::FilesLeftBehind
                 | Self::Equivocation

@@ -8,7 +8,7 @@ use updraft_protocol::names::Product;
 use updraft_protocol::release::Release;
 use updraft_protocol::time::UtcTime;
 
-use super::{Activation, ActivationSettings, HealthProbe, InstalledRelease, PatchStep, PreInstallHook};
+use super::{Activation, ActivationSettings, InstalledRelease, PatchStep, PreInstallHook, ReleaseStep};
 
 /// One step of an install, for the installer to run. After a crash the same step may be requested again. Some steps are
 /// answered with an [`InstallResponse`].
@@ -22,8 +22,8 @@ pub enum InstallEffect {
         patch: Option<PatchStep>,
         /// The name of the directory to create below `releases/`.
         release_dir: String,
-        /// Whether the release's files may get setuid, setgid and capabilities.
-        allow_setuid: bool,
+        /// Staging fails if these settings cannot run the release's steps.
+        settings: Box<ActivationSettings>,
     },
     /// Run the pre-install hook, which decides whether the running release may be replaced now.
     RunHook {
@@ -42,6 +42,16 @@ pub enum InstallEffect {
         /// Whether the release was just unpacked, so that any change to its files since then is an error.
         is_new: bool,
     },
+    /// Run a step of a release. Succeeds if there is no such step. The service is stopped before `before-start` and
+    /// `on-rollback`. Steps, checks and stops of one directory run in the order of their effects.
+    RunStep {
+        transaction: String,
+        step: ReleaseStep,
+        /// The name of the directory below `releases/` whose step runs.
+        release_dir: String,
+        settings: Box<ActivationSettings>,
+        context: HookContext,
+    },
     /// Start the release that `current` points at.
     Activate {
         transaction: String,
@@ -54,10 +64,8 @@ pub enum InstallEffect {
     /// Run a health check of the release that `current` points at.
     Check {
         transaction: String,
-        /// Sequence number of the health check, which the response repeats.
-        number: u32,
-        check: HealthProbe,
-        timeout_ms: u64,
+        request: CheckRequest,
+        settings: Box<ActivationSettings>,
         context: HookContext,
         /// Whether the release is being installed, not restarted or rolled back to. If so, changes that the check makes
         /// to its files count as part of the release.
@@ -100,6 +108,13 @@ pub enum InstallResponse {
     },
     /// The switch of the `current` link to another release has finished or failed.
     Switched { transaction: String, result: Result<(), StepFailure> },
+    StepEnded {
+        transaction: String,
+        step: ReleaseStep,
+        result: Result<(), StepFailure>,
+        /// The tail of the step's output.
+        output: String,
+    },
     /// The activation ended.
     Activated {
         transaction: String,
@@ -109,11 +124,9 @@ pub enum InstallResponse {
     },
     Checked {
         transaction: String,
-        /// Sequence number of the health check, as given in `InstallEffect::Check`.
+        /// The [`CheckRequest::number`].
         number: u32,
-        result: Result<(), String>,
-        /// The tail of the check's output.
-        output: String,
+        result: CheckResult,
     },
     /// The files of an installed release were inspected.
     Inspected {
@@ -130,6 +143,39 @@ pub enum InstallResponse {
     },
 }
 
+/// One health check.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CheckRequest {
+    /// Sequence number, which the response repeats.
+    pub number: u32,
+    /// Whether to run the probe. Otherwise the check only looks for a crash.
+    pub is_probe: bool,
+    /// The number of automatic restarts of the service so far, if known. A further one is a crash.
+    pub restarts: Option<u64>,
+    /// Whether a failure should come with the service's own output.
+    pub wants_log: bool,
+}
+
+/// The result of a health check. The default is a success.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct CheckResult {
+    /// The reason why the check has failed; `None` if it has passed.
+    pub failure: Option<String>,
+    /// Whether the failure is a crash of the service, so that waiting cannot help.
+    pub has_crashed: bool,
+    /// The number of automatic restarts of the service so far, if its supervisor says it.
+    pub restarts: Option<u64>,
+    /// The tail of the output of the check and of the service.
+    pub output: String,
+}
+
+impl CheckResult {
+    /// A failure without a crash and without output.
+    pub fn failed(reason: impl Into<String>) -> Self {
+        Self { failure: Some(reason.into()), ..Self::default() }
+    }
+}
+
 /// The product and versions that are passed to a hook, an activation or a health check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HookContext {
@@ -137,6 +183,13 @@ pub struct HookContext {
     /// The version of the release that the `current` link points at.
     pub version: Version,
     pub previous: Option<Version>,
+}
+
+impl HookContext {
+    pub(crate) fn of(product: &Product, release: &InstalledRelease, previous: Option<&InstalledRelease>) -> Self {
+        let previous = previous.map(|previous| previous.version.clone());
+        Self { product: product.clone(), version: release.version.clone(), previous }
+    }
 }
 
 /// A refusal of the pre-install hook, which defers the install.
@@ -195,7 +248,7 @@ pub struct DiskState {
     pub current: Option<String>,
     /// The names of the trees below `releases/`.
     pub trees: BTreeSet<String>,
-    /// Whether the activation starts this very process, and has done so since the last switch.
+    /// Whether the activation starts this very process, as a reboot does, and has done so since the last switch.
     pub started_this_node: bool,
     /// The last failure that the launcher of this node saw: the tree, and the reason.
     pub launch_failure: Option<(String, String)>,
@@ -234,6 +287,18 @@ pub struct StepFailure {
     /// A human-readable description.
     pub reason: String,
     pub cause: FailureCause,
+}
+
+impl StepFailure {
+    /// The failure of an activation or a release step whose response has not come.
+    pub(crate) fn timed_out() -> Self {
+        Self { reason: "it did not end".to_owned(), cause: FailureCause::Release }
+    }
+
+    /// Names the release step that has failed in the reason.
+    pub(crate) fn of_step(self, step: ReleaseStep) -> Self {
+        Self { reason: format!("the step {step} failed: {}", self.reason), ..self }
+    }
 }
 
 /// The cause of a failed install step, which decides whether it is retried.

@@ -4,7 +4,7 @@ use semver::Version;
 use serde::{Deserialize, Serialize};
 use updraft_protocol::digest::Digest;
 use updraft_protocol::names::{Channel, Product};
-use updraft_protocol::outcome::{InstallReport, InstallResult, if_understood};
+use updraft_protocol::outcome::{HealthFault, InstallReport, InstallResult, if_understood};
 
 use super::EventKind;
 
@@ -47,6 +47,7 @@ impl InstallDirection {
 
 /// One line of the install journal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts, in a stored format")]
 pub struct JournalEntry {
     pub directory: String,
     pub product: Product,
@@ -80,6 +81,21 @@ pub struct JournalEntry {
     /// Whether the node has stopped the program for another product, and must start it again if that one fails.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_suspended: bool,
+    /// The fault of the running release, if it is unhealthy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unhealthy: Option<HealthFault>,
+    /// Whether the step `after-healthy` is still due.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_out_of_service: bool,
+    /// The lowest version that can read the data in this directory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub min_version: Option<Version>,
+    /// The lowest version that can read the data of the release `to`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub irreversible_since: Option<Version>,
+    /// Whether the release `to` is Updraft itself, and must reach another node as its predecessor did.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_neighbour: bool,
     /// The result of the install attempt, if any, which is saved in one database transaction with this entry.
     #[serde(skip)]
     pub outcome: Option<AttemptOutcome>,
@@ -104,6 +120,11 @@ impl JournalEntry {
             channel: None,
             is_clean_stop: false,
             is_suspended: false,
+            unhealthy: None,
+            is_out_of_service: false,
+            min_version: None,
+            irreversible_since: None,
+            needs_neighbour: false,
             outcome: None,
         }
     }
@@ -158,13 +179,15 @@ pub enum InstallState {
     RollingBack,
     /// The offered release has failed on this machine before. Only displayed, in place of `Committed` or `Idle`.
     Quarantined,
+    /// The running release fails its health check. Only displayed, in place of `Committed` or `Idle`.
+    Unhealthy,
 }
 
 updraft_protocol::display_as_in_json!(InstallState);
 
 impl InstallState {
     /// Every state.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Idle,
         Self::Fetching,
         Self::Verified,
@@ -174,6 +197,7 @@ impl InstallState {
         Self::Committed,
         Self::RollingBack,
         Self::Quarantined,
+        Self::Unhealthy,
     ];
 
     /// Whether an install in this state is past the point of no return: it must commit or roll back before a newer

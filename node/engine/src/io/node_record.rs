@@ -1,5 +1,7 @@
 //! A seed's stored record of one node.
 
+use std::net::IpAddr;
+
 use serde::{Deserialize, Serialize};
 use updraft_protocol::members::Terms;
 use updraft_protocol::names::{Channel, Product};
@@ -8,6 +10,7 @@ use updraft_protocol::time::UtcTime;
 
 /// A seed's record of one node of the fleet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts, in a stored format")]
 pub struct NodeRecord {
     pub first_seen: UtcTime,
     pub last_seen: UtcTime,
@@ -20,6 +23,15 @@ pub struct NodeRecord {
     pub may_vote_since: Option<UtcTime>,
     /// Whether the seed has already reported the node as missing, with an alarm that it no longer connects.
     pub is_missed: bool,
+    /// Whether the node's last session broke off, so that the machine may be down.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_lost: bool,
+    /// Whether an operator has let rolling updates go on without this machine, until it reports good health again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_excused: bool,
+    /// The IP address from which the node connected last.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub address: Option<IpAddr>,
     /// The status that the node reported last.
     pub status: NodeStatus,
     /// The products that the node installs, sorted by name. A slice, because a map would take ten times the memory: a
@@ -37,6 +49,9 @@ impl NodeRecord {
             is_known_by_grant: false,
             may_vote_since: None,
             is_missed: false,
+            is_lost: false,
+            is_excused: false,
+            address: None,
             status: NodeStatus::default(),
             products: Box::default(),
         }
@@ -45,6 +60,11 @@ impl NodeRecord {
     /// The gate that the node has reported as closed for a channel.
     pub fn closed_gate(&self, (product, channel): &(Product, Channel)) -> Option<&ClosedGate> {
         self.status.closed.iter().find(|closed| closed.product == *product && closed.channel == *channel)
+    }
+
+    /// Whether any product of the node fails its health check.
+    pub fn is_unhealthy(&self) -> bool {
+        self.products.iter().any(|(_, record)| record.unhealthy.is_some())
     }
 
     /// The record of a product that the node installs from a channel.

@@ -25,6 +25,8 @@ pub(crate) fn release(minor: u64) -> Arc<Release> {
         min_from: None,
         notes: ReleaseNotes::None,
         critical: false,
+        irreversible_since: None,
+        has_steps: false,
         attributes: BTreeMap::new(),
     })
 }

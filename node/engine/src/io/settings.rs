@@ -36,6 +36,8 @@ pub struct LiveSettings {
     pub name: Option<Label>,
     /// The labels that the machine reports to the seed.
     pub labels: Labels,
+    /// Whether the machine sends the output of failed checks and services to its seed. Output can hold secrets.
+    pub reports_output: bool,
 }
 
 impl Default for LiveSettings {
@@ -51,6 +53,7 @@ impl Default for LiveSettings {
             gone_after_s: DEFAULT_GONE_AFTER_S,
             name: None,
             labels: Labels::new(),
+            reports_output: false,
         }
     }
 }

@@ -9,7 +9,7 @@ use std::ops::Bound;
 use semver::{BuildMetadata, Version};
 use updraft_protocol::digest::Digest;
 use updraft_protocol::names::{Product, ReleaseId};
-use updraft_protocol::release::same_precedence;
+use updraft_protocol::release::is_same_release;
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::tuf::{RoleName, TargetInfo, TrustedMetadata};
 
@@ -72,7 +72,7 @@ impl MetadataMemory {
             self.targets.range::<str, _>(from).map(|(known, _)| known).take_while(|known| known.starts_with(&prefix));
         near.filter(|known| *known != path)
             .filter_map(|known| ReleaseId::from_path(known).ok())
-            .any(|(other, _)| other.platform == id.platform && same_precedence(&other.version, &id.version))
+            .any(|(other, _)| other.platform == id.platform && is_same_release(&other.version, &id.version))
     }
 
     /// Compares a metadata set and its `targets` with the remembered facts, records the new facts, and returns the

@@ -12,7 +12,7 @@ use updraft_protocol::members::Terms;
 use updraft_protocol::names::{Channel, Product, ReleaseId, explain_order};
 use updraft_protocol::patch::Patch;
 use updraft_protocol::push::PushRequest;
-use updraft_protocol::release::{Release, same_precedence};
+use updraft_protocol::release::{Release, is_same_release};
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::tuf::{RoleName, TargetInfo, Targets, TufError, Verified};
 
@@ -84,11 +84,25 @@ pub struct ValidatedPush {
     pub retired: Vec<String>,
 }
 
-/// The listed release with the same product, version and platform as `id`, if any. Build metadata in the version is
-/// ignored.
+/// The listed release with the same product, version and platform as `id`, if any. Build metadata counts only as a
+/// revision.
 pub fn existing<'a>(view: &'a CatalogView, id: &ReleaseId) -> Option<&'a Arc<Release>> {
     let mut builds = view.releases_of(&id.product).iter().filter(|other| other.id.platform == id.platform);
-    builds.find(|other| same_precedence(&other.id.version, &id.version))
+    builds.find(|other| is_same_release(&other.id.version, &id.version))
+}
+
+/// The newest irreversible release up to a new one. Each release inherits it, so that it also protects a machine that
+/// skips the irreversible release, even after that was retired. A release that is yanked on these channels passes on
+/// nothing of its own: its successor may have dropped the migration.
+pub fn irreversible_since(view: &CatalogView, new: &Release) -> Option<Version> {
+    let product = &new.id.product;
+    let is_yanked = |version: &Version| {
+        let policies = new.channels.iter().filter_map(|channel| view.channels.get(&(product.clone(), channel.clone())));
+        policies.into_iter().any(|policy| policy.yanked.contains(version))
+    };
+    let earlier =
+        view.releases_of(product).iter().filter(|old| old.id.version <= new.id.version && !is_yanked(&old.id.version));
+    earlier.map(AsRef::as_ref).chain([new]).filter_map(|release| release.irreversible_since.clone()).max()
 }
 
 /// Checks that a new release may be published on `channel`.
@@ -109,7 +123,7 @@ pub fn check_version(view: &CatalogView, id: &ReleaseId, channel: &Channel) -> R
     // The first build of a version moves the channel. One that comes later must not take all machines to a version that an
     // operator has left, or has not promoted yet.
     let is_earlier_build =
-        |other: &&Arc<Release>| same_precedence(&other.id.version, &wanted) && other.channels.contains(channel);
+        |other: &&Arc<Release>| is_same_release(&other.id.version, &wanted) && other.channels.contains(channel);
     if let Some(earlier) = view.releases_of(&id.product).iter().find(is_earlier_build) {
         let ReleaseId { version, platform, .. } = &earlier.id;
         if *version != wanted {

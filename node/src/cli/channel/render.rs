@@ -54,6 +54,7 @@ fn effect_text(effect: MachineEffect, group: &AffectedMachines) -> String {
         MachineEffect::Gone => "cannot roll back: gone for a long time",
         MachineEffect::Held => "cannot roll back before `updraft unhold` there",
         MachineEffect::NoBuild => "cannot roll back: no remaining release has a build for the platform",
+        MachineEffect::Irreversible => "cannot roll back: an irreversible release has been started there",
         MachineEffect::TooOld => "will not have the product: Updraft 0.1.0 matches no selector with `and` or `except`",
     };
     let more = if group.machines > group.names.len() as u64 { ", ..." } else { "" };

@@ -20,6 +20,7 @@ pub(super) const FILES: &[(&str, &str, &str)] = &[
     ("/offers.js", SCRIPT, include_str!("page/offers.js")),
     ("/url.js", SCRIPT, include_str!("page/url.js")),
     ("/view-bytes.js", SCRIPT, include_str!("page/view-bytes.js")),
+    ("/view-machine.js", SCRIPT, include_str!("page/view-machine.js")),
     ("/view-rollout.js", SCRIPT, include_str!("page/view-rollout.js")),
     ("/view-runs.js", SCRIPT, include_str!("page/view-runs.js")),
     ("/view-soon.js", SCRIPT, include_str!("page/view-soon.js")),

@@ -16,6 +16,11 @@ pub(crate) fn id() -> Option<String> {
     persistent_id(Path::new("/etc/machine-id"))
 }
 
+/// A value that differs after each boot; `None` where the system has none.
+pub(crate) fn boot_id() -> Option<String> {
+    fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()
+}
+
 /// Reads the machine id, unless it is transient: if systemd cannot write the file, as on a read-only root, it mounts
 /// one with a new id at each boot.
 fn persistent_id(file: &Path) -> Option<String> {

@@ -11,13 +11,23 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+pub(crate) use self::journal::recent_output;
+pub(crate) use self::step_unit::{STEP_SCRIPT, run_in_step_unit, step_unit_of};
+use self::unit_state::await_state_change;
+pub(crate) use self::unit_state::health;
 use super::system::abstract_address;
 use crate::platform::command::{CommandOutcome, CommandSpec, run};
+
+mod journal;
+mod step_unit;
+mod unit_state;
 
 /// The directory under which products that are assigned to this machine are installed.
 pub(crate) const APPS: &str = "/opt/apps";
 pub(crate) const APP_DIRECTORY: &str = "/opt/apps/{product}";
 pub(crate) const APP_SERVICE: Option<&str> = Some("updraft-app@{product}.service");
+/// The command that reboots the machine.
+pub(crate) const REBOOT_COMMAND: &[&str] = &["systemctl", "reboot"];
 
 /// Timeout of `systemctl` calls that wait for no job.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -34,36 +44,45 @@ pub(crate) const NOTIFY_VARIABLE: &str = "NOTIFY_SOCKET";
 /// The readiness notification.
 const READY: &[u8] = b"READY=1";
 
-async fn systemctl(arguments: &[&str], directory: &Path, timeout: Duration) -> CommandOutcome {
-    let command: Vec<String> = ["systemctl"].iter().chain(arguments).map(|&text| text.to_owned()).collect();
+/// Runs `systemctl` with a verb and its options on units.
+async fn systemctl_on(verb: &[&str], units: &[String], directory: &Path, timeout: Duration) -> CommandOutcome {
+    let words = ["systemctl"].iter().chain(verb).chain(&["--"]).map(|&word| word.to_owned());
+    let command: Vec<String> = words.chain(units.iter().cloned()).collect();
     run(&CommandSpec { command: &command, directory, variables: &[], timeout }).await
 }
 
-/// Restarts a systemd unit and waits for the result, for at most `timeout` plus a few seconds to kill a hung
-/// `systemctl`. The caller gives up soon after that time. If this process runs in `unit`, the restart is only
+/// Restarts systemd units and waits for the result, for at most `timeout` plus a few seconds to kill a hung
+/// `systemctl`. The caller gives up soon after that time. If this process runs in one of `units`, the restart is only
 /// requested: systemd ends this process and completes the restart by itself.
-pub(crate) async fn restart(unit: &str, directory: &Path, timeout: Duration) -> CommandOutcome {
+pub(crate) async fn restart(units: &[String], directory: &Path, timeout: Duration) -> CommandOutcome {
     let deadline = Instant::now() + timeout;
     let remaining = || deadline.saturating_duration_since(Instant::now()).max(MIN_TIMEOUT);
+    let parts = health(units, directory, QUERY_TIMEOUT.min(timeout / 4)).await.units;
     // A unit that crashed too often is not started again otherwise, not even with its old release. Where
     // there is nothing to reset that is no failure.
-    let _ = systemctl(&["reset-failed", "--", unit], directory, QUERY_TIMEOUT.min(timeout / 2)).await;
-    if !runs_in(unit) {
-        return systemctl(&["restart", "--", unit], directory, remaining()).await;
-    }
-    let outcome = systemctl(&["restart", "--no-block", "--", unit], directory, QUERY_TIMEOUT.min(remaining())).await;
+    let _ = systemctl_on(&["reset-failed"], &parts, directory, QUERY_TIMEOUT.min(timeout / 4)).await;
+    let Some(own) = units.iter().find(|unit| runs_in(unit)) else {
+        return systemctl_on(&["restart"], units, directory, remaining()).await;
+    };
+    let outcome = systemctl_on(&["restart", "--no-block"], units, directory, QUERY_TIMEOUT.min(remaining())).await;
     if outcome.result.is_ok() {
         tokio::time::sleep(remaining()).await;
-        return CommandOutcome::failed(format!("systemd did not restart {unit}, in which this node runs"));
+        return CommandOutcome::failed(format!("systemd did not restart {own}, in which this node runs"));
     }
     outcome
 }
 
-/// Stops a unit and waits for the job's end. A unit that systemd does not know counts as stopped.
-pub(crate) async fn stop(unit: &str, directory: &Path, timeout: Duration) -> Result<(), String> {
-    let CommandOutcome { result, output, .. } = systemctl(&["stop", "--", unit], directory, timeout).await;
+/// Stops units and waits for the jobs' end. A unit that systemd does not know counts as stopped.
+pub(crate) async fn stop(units: &[String], directory: &Path, timeout: Duration) -> Result<(), String> {
+    let deadline = Instant::now() + timeout;
+    // Stopping a target only queues the jobs of its parts.
+    let parts = health(units, directory, QUERY_TIMEOUT).await.units;
+    let CommandOutcome { result, output, .. } = systemctl_on(&["stop"], units, directory, timeout).await;
+    for part in parts.iter().filter(|part| !units.contains(part) && result.is_ok()) {
+        await_state_change(part, "deactivating", directory, deadline).await;
+    }
     // Otherwise a failed unit stays in systemd's list of failed units.
-    let _ = systemctl(&["reset-failed", "--", unit], directory, QUERY_TIMEOUT).await;
+    let _ = systemctl_on(&["reset-failed"], units, directory, QUERY_TIMEOUT).await;
     match result {
         Err(reason) if !output.contains(" not loaded") => Err(format!("{reason}: {}", output.trim())),
         _ => Ok(()),
@@ -80,24 +99,6 @@ pub(crate) fn refusal(outcome: &CommandOutcome) -> Option<String> {
     }
     let is_refusal = |line: &&str| REFUSAL_PREFIXES.iter().any(|refusal| line.starts_with(refusal));
     outcome.output.lines().map(str::trim).rfind(is_refusal).map(str::to_owned)
-}
-
-/// Health check for a unit: passes if the unit is active, and systemd has not had to restart it.
-pub(crate) async fn is_active(unit: &str, directory: &Path, timeout: Duration) -> CommandOutcome {
-    let outcome = systemctl(&["show", "--property=ActiveState,NRestarts", "--", unit], directory, timeout).await;
-    if outcome.result.is_err() {
-        return outcome;
-    }
-    let value =
-        |name: &str| outcome.output.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('=').map(str::trim));
-    let restarts: u64 = value("NRestarts").and_then(|text| text.parse().ok()).unwrap_or(0);
-    let result = match value("ActiveState") {
-        Some("active") if restarts == 0 => Ok(()),
-        Some("active") => Err(format!("{unit} crashed: systemd restarted it {restarts} times")),
-        Some(state) => Err(format!("{unit} is {state}")),
-        None => Err(format!("systemd does not say how {unit} is")),
-    };
-    CommandOutcome::new(result, String::new())
 }
 
 /// Checks that systemd can load `unit`, without changing anything. Does not check that this user may start the unit:

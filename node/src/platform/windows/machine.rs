@@ -48,3 +48,8 @@ pub(crate) fn sudo_hint(data_dir: &Path) -> Option<String> {
         format!("the node of this machine has its data in {path}: {}", access::ELEVATION_ADVICE)
     })
 }
+
+/// A value that differs after each boot. Windows has none that every user can read.
+pub(crate) fn boot_id() -> Option<String> {
+    None
+}

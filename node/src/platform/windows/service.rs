@@ -21,7 +21,7 @@ use super::entry_point::{SERVICE_FLAG, is_service};
 use super::file::create_private_dirs;
 use super::local::connect;
 use super::owner::find_unsafe_dir;
-use crate::platform::command::CommandOutcome;
+use crate::platform::command::{CommandOutcome, CommandSpec, ServiceHealth};
 
 /// The directory under which products that are assigned to this machine are installed. On Windows, they get no service.
 pub(crate) const APPS: &str = "C:/Apps";
@@ -103,7 +103,7 @@ fn restart_now(service: &Service, deadline: Instant) -> Result<(), String> {
 }
 
 /// Restarts a service and waits until it runs.
-pub(crate) async fn restart(unit: &str, _: &Path, timeout: Duration) -> CommandOutcome {
+async fn restart_one(unit: &str, timeout: Duration) -> CommandOutcome {
     if runs_in(unit) {
         return CommandOutcome::failed(format!("{unit} is this node; write restart = \"self\""));
     }
@@ -120,7 +120,7 @@ pub(crate) async fn restart(unit: &str, _: &Path, timeout: Duration) -> CommandO
 }
 
 /// Stops a service and waits until it has stopped. A service that does not exist counts as stopped.
-pub(crate) async fn stop(unit: &str, _: &Path, timeout: Duration) -> Result<(), String> {
+async fn stop_one(unit: &str, timeout: Duration) -> Result<(), String> {
     if check_unit(unit).is_err() {
         return Ok(());
     }
@@ -138,18 +138,64 @@ pub(crate) fn refusal(ended: &CommandOutcome) -> Option<String> {
     ended.result.as_ref().err().filter(|_| !ended.was_started).cloned()
 }
 
-/// Health check for a service: passes if the service is running.
+/// Restarts services, one after another, up to the first that fails.
+pub(crate) async fn restart(units: &[String], _: &Path, timeout: Duration) -> CommandOutcome {
+    let deadline = Instant::now() + timeout;
+    for (index, unit) in units.iter().enumerate() {
+        let outcome = restart_one(unit, deadline.saturating_duration_since(Instant::now())).await;
+        if outcome.result.is_err() {
+            // A refusal has left everything unchanged only if it is the first.
+            return CommandOutcome { was_started: outcome.was_started || index > 0, ..outcome };
+        }
+    }
+    CommandOutcome::new(Ok(()), String::new())
+}
+
+/// Stops services, one after another.
+pub(crate) async fn stop(units: &[String], _: &Path, timeout: Duration) -> Result<(), String> {
+    for unit in units {
+        stop_one(unit, timeout).await?;
+    }
+    Ok(())
+}
+
+/// Inspects services. One that has stopped has crashed, because the node has started it.
 #[expect(clippy::unused_async, reason = "elsewhere the answer takes its time")]
-pub(crate) async fn is_active(unit: &str, _: &Path, _: Duration) -> CommandOutcome {
-    let state = open(unit, ServiceAccess::QUERY_STATUS)
-        .and_then(|service| service.query_status().map_err(|error| error_text(&error)))
-        .map(|status| status.current_state);
-    let result = match state {
-        Ok(ServiceState::Running) => Ok(()),
-        Ok(state) => Err(format!("{unit} is {state:?}")),
-        Err(reason) => Err(reason),
+pub(crate) async fn health(units: &[String], _: &Path, _: Duration) -> ServiceHealth {
+    let problem = |unit: &String| {
+        let status = open(unit, ServiceAccess::QUERY_STATUS)
+            .and_then(|service| service.query_status().map_err(|error| error_text(&error)));
+        match status.map(|status| status.current_state) {
+            Ok(ServiceState::Running) => None,
+            Ok(state) => Some((format!("{unit} is {state:?}"), state == ServiceState::Stopped)),
+            Err(reason) => Some((reason, false)),
+        }
     };
-    CommandOutcome::new(result, String::new())
+    let (inactive, has_crashed) = units.iter().find_map(problem).unzip();
+    ServiceHealth { inactive, has_crashed: has_crashed == Some(true), restarts: None, units: units.to_vec() }
+}
+
+/// Returns nothing: Windows keeps no output of a service.
+#[expect(clippy::unused_async, reason = "elsewhere the answer takes its time")]
+pub(crate) async fn recent_output(_: &str, _: std::time::SystemTime) -> String {
+    String::new()
+}
+
+/// The name that the script of a step unit has elsewhere.
+pub(crate) const STEP_SCRIPT: &str = "step";
+/// The command that reboots the machine.
+pub(crate) const REBOOT_COMMAND: &[&str] = &["shutdown", "/r", "/t", "0"];
+
+/// Returns `None`: Windows has no step units.
+pub(crate) fn step_unit_of(_: &str) -> Option<String> {
+    None
+}
+
+/// Fails: Windows has no step units.
+#[expect(clippy::unused_async, reason = "elsewhere the answer takes its time")]
+pub(crate) async fn run_in_step_unit(_: &str, _: &Path, _: &CommandSpec<'_>) -> CommandOutcome {
+    let reason = "a step unit needs systemd; name the commands in `steps` of the subscription instead";
+    CommandOutcome { was_started: false, ..CommandOutcome::failed(reason) }
 }
 
 /// Checks that the Windows service `unit` exists. Updraft's own services always pass, because [`enable`] creates them.

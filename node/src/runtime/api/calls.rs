@@ -116,7 +116,8 @@ impl CallHandler {
             ApiRequest::History { product, limit } => {
                 let state = self.event_loop.storage.state.clone();
                 let entries = blocking(move || state.history(limit, product.as_ref())).await.map_err(failure)?;
-                Ok(ApiResponse::History(HistoryView { schema: Schema, entries }))
+                let naming = self.event_loop.query(move |runtime| runtime.name_machines(entries));
+                Ok(ApiResponse::History(HistoryView { schema: Schema, entries: naming.await? }))
             }
             // See `serve`.
             ApiRequest::Events { .. } => Ok(ApiResponse::Done {}),

@@ -8,10 +8,12 @@ use updraft_protocol::peer::PeerId;
 
 use self::search::FleetSnapshot;
 use super::trust;
+use crate::common::redact::replace_words;
 use crate::config::NodeRole;
 use crate::control::fleet::{FleetRequest, FleetView};
 use crate::control::messages::{ErrorBody, ErrorCode};
 use crate::control::views::Schema;
+use crate::engine::io::HistoryRow;
 use crate::runtime::Runtime;
 use crate::runtime::publishing::halts::paused;
 
@@ -75,6 +77,20 @@ impl Runtime {
         };
         let (nodes_matching, nodes) = fleet.search(request);
         FleetView { nodes_matching, nodes, ..summary }
+    }
+
+    /// Replaces the ids of known machines in history entries by their names. A machine may have had no name yet when
+    /// the entry was written.
+    pub(crate) fn name_machines(&self, mut entries: Vec<HistoryRow>) -> Vec<HistoryRow> {
+        let named = |word: &str| {
+            let peer: PeerId = word.parse().ok()?;
+            let name = self.engine.fleet().get(&peer)?.status.name.as_ref()?;
+            Some(format!("{name} ({})", peer.short()))
+        };
+        for entry in &mut entries {
+            entry.text = replace_words(&entry.text, |c| !c.is_ascii_alphanumeric(), named);
+        }
+        entries
     }
 
     pub(crate) fn find_machine(&self, name: &str) -> Result<PeerId, ErrorBody> {

@@ -105,6 +105,11 @@ fn program_fault_text(fault: &ProgramFault, installed: &Version) -> String {
 
 /// Returns a sentence that explains why a subscription is in its current state, if there is an explanation.
 pub(crate) fn reason(engine: &Engine, subscription: &Subscription) -> Option<String> {
+    if let Some(fault) =
+        subscription.health_fault().filter(|_| subscription.displayed_state() == InstallState::Unhealthy)
+    {
+        return Some(fault.reason.clone());
+    }
     if let Some((fault, installed)) = subscription.program_fault().zip(subscription.installed.as_ref()) {
         return Some(program_fault_text(fault, &installed.version));
     }

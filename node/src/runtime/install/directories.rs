@@ -4,7 +4,7 @@
 //! The order makes the journal a write-ahead log: a step's line is on disk before the step begins. A line that cannot
 //! be written is kept and retried, and no step runs until it is written.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -19,22 +19,23 @@ use super::disk_state;
 use super::journal::{self, PersistResult};
 use crate::archive::ArchiveError;
 use crate::common::lock::lock;
-use crate::common::tasks::{blocking, spawn, spawn_blocking};
+use crate::common::tasks::spawn_blocking;
 use crate::config::SubscriptionConfig;
 use crate::engine::install::Shared;
 use crate::engine::io::{
-    Activation, FailureCause, HealthProbe, HoldChange, HookContext, Input, InstallEffect, InstallResponse,
-    JournalEntry, PatchStep, ProgramFault, StartMethod, StepFailure, TreeInspection,
+    FailureCause, HoldChange, Input, InstallEffect, InstallResponse, JournalEntry, PatchStep, ProgramFault,
+    StepFailure, TreeInspection,
 };
 use crate::installer::{self, InstallDir, InstallError};
-use crate::platform::command::CommandOutcome;
 use crate::platform::mounts;
 use crate::runtime::startup::open::{NodeStorage, wall_clock};
 use crate::runtime::storage::gc::{self, GcJob};
 use crate::runtime::storage::pending_writes::{PendingWrites, WriteError};
 use crate::store::ArtifactHandle;
 
+mod commands;
 mod pre_install;
+mod removal;
 
 /// Maximum number of jobs queued for one install directory. When the queue is full, the sender waits.
 const QUEUE_CAPACITY: usize = 256;
@@ -126,6 +127,8 @@ impl InstallWorkers {
             unpacking: self.unpacking.clone(),
             tasks: Handle::current(),
             program_fault: RefCell::default(),
+            activated_at: Cell::new(SystemTime::UNIX_EPOCH),
+            step_lock: Arc::default(),
         };
         spawn_blocking(move || worker.run(queue));
         self.workers
@@ -173,6 +176,10 @@ struct InstallWorker {
     tasks: Handle,
     /// The result of the last check of the program. A fault is logged once.
     program_fault: RefCell<Option<ProgramFault>>,
+    /// Time of the last activation, from which the service's output belongs to the running release.
+    activated_at: Cell<SystemTime>,
+    /// Held while a release step or a check with one runs. They share one unit.
+    step_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl InstallWorker {
@@ -260,6 +267,9 @@ impl InstallWorker {
             InstallEffect::Activate { transaction, .. } => {
                 self.respond(InstallResponse::Activated { transaction, result, output: String::new() });
             }
+            InstallEffect::RunStep { transaction, step, .. } => {
+                self.respond(InstallResponse::StepEnded { transaction, step, result, output: String::new() });
+            }
             // Damage could not be repaired now, and the files may only be unmounted.
             InstallEffect::Inspect { release_dir, .. } => {
                 self.respond(InstallResponse::Inspected { release_dir, found: TreeInspection::default() });
@@ -282,12 +292,13 @@ impl InstallWorker {
 
     fn apply(&self, effect: InstallEffect) {
         match effect {
-            InstallEffect::Stage { transaction, release, patch, release_dir, allow_setuid } => {
-                let dir = self.install_dir.clone().with_setuid(allow_setuid);
+            InstallEffect::Stage { transaction, release, patch, release_dir, settings } => {
+                let dir = self.install_dir.clone().with_setuid(settings.allow_setuid);
                 let result = match patch {
                     Some(step) => self.stage_patched(&dir, &transaction, &step, &release_dir),
                     None => self.stage(&dir, &transaction, &release, &release_dir),
                 };
+                let result = result.and_then(|note| dir.require_step_unit(&release_dir, &settings).map(|()| note));
                 self.respond(InstallResponse::Staged { transaction, result });
             }
             InstallEffect::RunHook { transaction, release_dir, hook: ask, context: subject } => {
@@ -309,10 +320,14 @@ impl InstallWorker {
             InstallEffect::Activate { transaction, activation, context: subject, is_first } => {
                 self.activate(transaction, activation, subject, is_first);
             }
-            InstallEffect::Check { transaction, number, check, timeout_ms, context: subject, is_first } => {
-                self.check(transaction, number, check, timeout_ms, subject, is_first);
+            InstallEffect::RunStep { transaction, step, release_dir, settings, context } => {
+                self.run_step(transaction, step, release_dir, settings, context);
+            }
+            InstallEffect::Check { transaction, request, settings, context, is_first } => {
+                self.check(transaction, request, settings, context, is_first);
             }
             InstallEffect::Stop { activation } => {
+                let _drained = self.step_lock.blocking_lock();
                 let stop = |activation| self.tasks.block_on(installer::stop(Path::new(&self.directory), activation));
                 self.respond(InstallResponse::Stopped { result: activation.as_ref().map_or(Ok(()), stop) });
             }
@@ -325,6 +340,7 @@ impl InstallWorker {
             }
             InstallEffect::Discard { transaction } => self.discard(&transaction),
             InstallEffect::Remove { activation } => {
+                let _drained = self.step_lock.blocking_lock();
                 let result = self.remove(activation.as_ref());
                 self.respond(InstallResponse::Removed { result });
             }
@@ -354,58 +370,6 @@ impl InstallWorker {
         if let Err(error) = self.install_dir.discard(transaction) {
             tracing::warn!(%error, "a staging directory could not be removed");
         }
-    }
-
-    /// Activates a release in the background.
-    fn activate(&self, transaction: String, activation: Activation, subject: HookContext, is_first: bool) {
-        if activation.starter == StartMethod::Node {
-            self.replaced.cancel();
-        }
-        let (storage, dir, root) = (self.storage.clone(), self.install_dir.clone(), PathBuf::from(&self.directory));
-        self.spawn(async move {
-            let (result, output) = installer::activate(&root, &activation, &subject).await;
-            if is_first && result.is_ok() {
-                accept_changes(dir).await;
-            }
-            if let (Ok(()), StartMethod::Command(command)) = (&result, activation.starter) {
-                blocking(move || disk_state::remember_program(&storage.state, &root, &command)).await;
-            }
-            InstallResponse::Activated { transaction, result, output }
-        });
-    }
-
-    /// Runs a health check in the background.
-    fn check(
-        &self,
-        transaction: String,
-        number: u32,
-        check: HealthProbe,
-        timeout_ms: u64,
-        subject: HookContext,
-        is_first: bool,
-    ) {
-        let (dir, root) = (self.install_dir.clone(), PathBuf::from(&self.directory));
-        self.spawn(async move {
-            let CommandOutcome { result, output, .. } =
-                installer::check_health(&root, &check, timeout_ms, &subject).await;
-            if is_first && result.is_ok() {
-                accept_changes(dir).await;
-            }
-            InstallResponse::Checked { transaction, number, result, output }
-        });
-    }
-
-    /// Runs an operator-defined command in the background and sends its result to the engine. A stopping node does not
-    /// wait for the command: the journal records that it began.
-    fn spawn(&self, command: impl Future<Output = InstallResponse> + Send + 'static) {
-        let (done, stop, directory) = (self.done.clone(), self.stop.clone(), self.directory.clone());
-        spawn(async move {
-            tokio::select! {
-                () = stop.cancelled() => {}
-                // The channel is closed only while the node stops.
-                response = command => drop(done.send(Input::Install { directory, response }).await),
-            }
-        });
     }
 
     fn stage(
@@ -515,13 +479,5 @@ impl InstallWorker {
     }
 }
 
-/// Accepts the changes that the start command, or the program during probation, has made to the files of a new release,
-/// so that they do not count as damage. Runs before the install is reported. Later changes are not accepted, even if
-/// the release is started again.
-async fn accept_changes(dir: InstallDir) {
-    blocking(move || dir.accept_changes()).await;
-}
-
-mod removal;
 #[cfg(test)]
 mod tests;

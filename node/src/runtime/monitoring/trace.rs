@@ -139,18 +139,24 @@ impl fmt::Write for TruncatedText {
 mod tests {
     use super::*;
     use crate::common::redact::REDACTED;
-    use crate::engine::io::{HealthProbe, PreInstallHook, StartMethod};
+    use crate::engine::io::{CheckResult, HealthProbe, PreInstallHook, ReleaseStep, StartMethod, StepSettings};
 
     #[test]
     fn commands_and_their_output_are_not_logged() {
         let command = || vec!["curl".to_owned(), "--user".to_owned(), "s3cret".to_owned()];
         let (transaction, output) = ("t1".to_owned(), "s3cret".to_owned());
-        let values: [&dyn Debug; 5] = [
+        let values: [&dyn Debug; 7] = [
             &PreInstallHook { command: command(), timeout_ms: 1, max_defer_s: 1 },
             &(1, StartMethod::Command(command())),
+            &(1, StartMethod::Reboot(command())),
+            &StepSettings { unit: None, commands: [(ReleaseStep::Health, command())].into(), timeout_ms: 1 },
             &(1, HealthProbe::Command(command())),
             &HealthProbe::Http("http://localhost/health?key=s3cret".to_owned()),
-            &InstallResponse::Checked { transaction, number: 1, result: Ok(()), output },
+            &InstallResponse::Checked {
+                transaction,
+                number: 1,
+                result: CheckResult { output, ..CheckResult::default() },
+            },
         ];
         for text in values.map(describe) {
             assert!(text.contains(REDACTED) && !text.contains("s3cret"), "{text}");

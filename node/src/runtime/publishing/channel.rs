@@ -134,7 +134,16 @@ impl CallHandler {
             warnings.extend(runtime.offline_warning());
             Ok::<_, ErrorBody>((runtime.own_catalog()?.clone(), affected, warnings))
         });
-        let (view, affected, warnings) = querying.await??;
+        let (view, affected, mut warnings) = querying.await??;
+        if matches!(request.change, ChannelChange::Assign { .. }) {
+            let (followed, view) = ((request.product.clone(), request.channel.clone()), view.clone());
+            let store = self.event_loop.storage.store.clone();
+            let inspecting = blocking(move || {
+                let version = view.channels.get(&followed)?.newest_version()?;
+                Some(crate::publisher::assignment_warnings(&followed.0, version, &view, &store))
+            });
+            warnings.extend(inspecting.await.unwrap_or_default());
+        }
         let mut changed = if request.dry_run {
             let keys = self.event_loop.storage.keys.clone();
             let mut view = CatalogView::clone(&view);

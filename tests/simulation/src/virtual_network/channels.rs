@@ -6,6 +6,7 @@ use updraft_engine::io::{CommandRefusal, Input};
 use updraft_engine::metadata::catalog::CatalogView;
 use updraft_engine::publish::draft::MetadataDraft;
 use updraft_engine::publish::policy::{ChannelChange, apply};
+use updraft_engine::publish::push_rule::irreversible_since;
 use updraft_engine::publish::pushed::{self, NewRelease};
 use updraft_engine::publish::signed::SignedMetadata;
 use updraft_protocol::bitmap::Bitmap;
@@ -55,6 +56,7 @@ impl VirtualNetwork {
         self.nodes[0].files.insert(MetaFile::Manifest { sha256: release.manifest.sha256 }, manifest.encode());
         self.pack(manifest);
         let (view, now, channel) = (self.seed_view(), self.wall(), Channel::stable());
+        let release = &Release { irreversible_since: irreversible_since(&view, release), ..release.clone() };
         let new = NewRelease { release, patches: &[], channel: &channel, rollout };
         let role = pushed::sign(&product(), Some(new), &[], &view, &self.keys, now).expect("signed in memory");
         let (signed, _) = pushed::accept(&role.push, &role.file, &view, &self.keys, now).expect("it may be published");

@@ -4,8 +4,9 @@ use semver::Version;
 use updraft_engine::EngineConfig;
 use updraft_engine::install::{Recovered, Subscription, SubscriptionSpec};
 use updraft_engine::io::{
-    Activation, ActivationSettings, AttemptOutcome, FailureCause, HealthPolicy, HealthProbe, HoldChange, Input,
-    InstallEffect, InstallResponse, JournalEntry, LiveSettings, StartMethod, StepFailure, TreeInspection,
+    Activation, ActivationSettings, AttemptOutcome, CheckResult, FailureCause, HealthPolicy, HealthProbe, HoldChange,
+    Input, InstallEffect, InstallResponse, JournalEntry, LiveSettings, ReleaseStep, StartMethod, StepFailure,
+    StepSettings, TreeInspection,
 };
 use updraft_protocol::members::Terms;
 use updraft_protocol::node_status::Labels;
@@ -16,6 +17,8 @@ use crate::repository::TestRepository;
 
 /// Length of the probation, after which a release counts as installed.
 const PROBATION_MS: u64 = 20_000;
+/// Duration of the step `before-start`.
+const MIGRATION_MS: u64 = 4_000;
 
 fn with_probation() -> ActivationSettings {
     let health = HealthPolicy {
@@ -24,6 +27,8 @@ fn with_probation() -> ActivationSettings {
         timeout_ms: 1_000,
         successes: 1,
         failures: 1,
+        monitor_interval_ms: 60_000,
+        start_timeout_ms: PROBATION_MS,
         probation_ms: PROBATION_MS,
     };
     // A test may start it again and again.
@@ -81,15 +86,17 @@ impl VirtualNetwork {
     }
 
     /// Adds a node that puts each release on probation, and enrols with a ticket that has these claims. If
-    /// `is_assigned`, it names no product itself.
+    /// `is_assigned`, it names no product itself. If `has_steps`, it runs release steps.
     pub fn add_configured(
         &mut self,
         repository: &TestRepository,
         terms: &Terms,
-        is_assigned: bool,
+        (is_assigned, has_steps): (bool, bool),
         configure: impl FnOnce(&mut EngineConfig),
     ) -> usize {
-        let stored = StoredState { activation: with_probation(), ..StoredState::default() };
+        let steps = has_steps.then(|| StepSettings { unit: None, commands: [].into(), timeout_ms: 60_000 });
+        let stored =
+            StoredState { activation: ActivationSettings { steps, ..with_probation() }, ..StoredState::default() };
         self.add_node_as(repository, stored, !is_assigned, |config| {
             (config.ticket, config.installs_assigned) =
                 (Some(repository.ticket_with(terms, vec![address(0)])), is_assigned);
@@ -99,7 +106,8 @@ impl VirtualNetwork {
 
     /// Makes a node start and check the products that it subscribes to from now on.
     pub fn use_probation(&mut self, index: usize) {
-        let activation = Some(Activation { starter: StartMethod::Unit("app.service".to_owned()), timeout_ms: 1_000 });
+        let activation =
+            Some(Activation { starter: StartMethod::Units(vec!["app.service".to_owned()]), timeout_ms: 1_000 });
         self.nodes[index].stored.activation = ActivationSettings { activation, ..with_probation() };
     }
 
@@ -121,6 +129,11 @@ impl VirtualNetwork {
         self.nodes[index].stored.unhealthy.insert(version.parse().expect("a version"));
     }
 
+    /// The release that runs on a node fails its health check, until it is repaired or another one is switched to.
+    pub fn set_broken(&mut self, index: usize, is_broken: bool) {
+        self.nodes[index].stored.is_broken = is_broken;
+    }
+
     /// A process on a node uses its releases for ever.
     pub fn keep_in_use(&mut self, index: usize) {
         self.nodes[index].stored.is_in_use = true;
@@ -139,8 +152,6 @@ impl VirtualNetwork {
     pub(super) fn install(&mut self, index: usize, directory: String, effect: InstallEffect) {
         let output = String::new();
         let kept = &mut self.nodes[index].stored;
-        let health =
-            |version: &Version| if kept.unhealthy.contains(version) { Err("it is ill".to_owned()) } else { Ok(()) };
         let answer = match effect {
             InstallEffect::Stage { transaction, .. } if kept.is_full => {
                 let failure = StepFailure { reason: "the disk is full".to_owned(), cause: FailureCause::NoSpace };
@@ -154,14 +165,34 @@ impl VirtualNetwork {
                 let disk = &mut kept.installs.entry(directory.clone()).or_default().disk;
                 disk.trees.insert(release_dir.clone());
                 disk.current = Some(release_dir);
+                kept.is_broken = false;
                 InstallResponse::Switched { transaction, result: Ok(()) }
             }
             InstallEffect::Activate { transaction, .. } => {
                 kept.programs.insert(directory.clone());
                 InstallResponse::Activated { transaction, result: Ok(()), output }
             }
-            InstallEffect::Check { transaction, number, context: subject, .. } => {
-                InstallResponse::Checked { transaction, number, result: health(&subject.version), output }
+            InstallEffect::RunStep { transaction, step: step @ ReleaseStep::BeforeStart, release_dir, .. } => {
+                // Every other bad release fails as early as its migration.
+                let version = version_of(&release_dir);
+                let has_failed = kept.unhealthy.contains(&version) && version.minor.is_multiple_of(2);
+                let failure = StepFailure { reason: "no such column".to_owned(), cause: FailureCause::Release };
+                let result = if has_failed { Err(failure) } else { Ok(()) };
+                let response = InstallResponse::StepEnded { transaction, step, result, output };
+                return self.simulator.schedule(MIGRATION_MS * 1_000, index, Input::Install { directory, response });
+            }
+            InstallEffect::RunStep { transaction, step, .. } => {
+                InstallResponse::StepEnded { transaction, step, result: Ok(()), output }
+            }
+            InstallEffect::Check { transaction, request, context, .. } => {
+                let has_failed = kept.is_broken || kept.unhealthy.contains(&context.version);
+                let output = if has_failed { "a secret".to_owned() } else { output };
+                let result = CheckResult {
+                    failure: has_failed.then(|| "it is ill".to_owned()),
+                    output,
+                    ..CheckResult::default()
+                };
+                InstallResponse::Checked { transaction, number: request.number, result }
             }
             InstallEffect::Remove { .. } if kept.is_in_use => {
                 kept.installs.remove(&directory);

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use semver::Version;
-use updraft_engine::io::{Effect, EventKind, Input, InstallEffect, NodeEvent, RolloutProgress};
+use updraft_engine::io::{Effect, EventKind, Input, InstallEffect, NodeEvent, ReleaseStep, RolloutProgress};
 use updraft_engine::publish::policy::ChannelChange;
 use updraft_protocol::names::Channel;
 use updraft_protocol::rollout::ChannelPolicy;
@@ -35,6 +35,8 @@ pub enum ObservedEvent {
     Abandoned(Version),
     /// The journal says that a rollback has ended.
     RolledBack,
+    /// A step of this version begins.
+    Step(ReleaseStep, Version),
     /// The product is removed from the machine.
     Removed,
     /// The seed has signed this policy by itself, and describes its changes.
@@ -149,8 +151,13 @@ impl VirtualNetwork {
             Effect::Install { effect: InstallEffect::Switch { release_dir, .. }, .. } => {
                 self.record(index, ObservedEvent::Switched(version_of(release_dir)));
             }
+            Effect::Install { effect: InstallEffect::RunStep { step, release_dir, .. }, .. } => {
+                self.record(index, ObservedEvent::Step(*step, version_of(release_dir)));
+            }
             Effect::Install { effect: InstallEffect::Remove { .. }, .. } => self.record(index, ObservedEvent::Removed),
-            Effect::Event(NodeEvent { kind: EventKind::Alarm, version: Some(version), .. }) if index > 0 => {
+            Effect::Event(NodeEvent { kind: EventKind::Alarm, version: Some(version), .. })
+                if index > 0 && !self.is_installing(index) =>
+            {
                 self.record(index, ObservedEvent::Abandoned(version.clone()));
             }
             Effect::Journal(entry) => match entry.outcome.as_ref().map(|outcome| (outcome.kind, &outcome.version)) {

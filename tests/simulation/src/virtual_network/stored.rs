@@ -37,6 +37,8 @@ pub(super) struct StoredState {
     pub(super) programs: BTreeSet<String>,
     /// Versions that fail their health check on this node.
     pub(super) unhealthy: BTreeSet<Version>,
+    /// The running release fails its health check, until the next switch.
+    pub(super) is_broken: bool,
     /// The disk has no room for another release.
     pub(super) is_full: bool,
     /// A process uses the releases, so that no product can be removed.

@@ -83,7 +83,7 @@ fn two_seeds_with_one_identity_hear_of_each_other_from_a_machine_that_both_take_
     let said = seed.hear(MACHINE, ControlMessage::IdentityInUse { by: by.clone() });
     assert_eq!(alarms(&said), 0, "the machine may lie");
     let text = seed.engine.duplicate_seed(seed.now).expect("people see what it says");
-    assert!(text.contains(&by) && text.contains(&peer(MACHINE).to_string()), "{text}");
+    assert!(text.contains(&by) && text.contains(&peer(MACHINE).short()), "{text}");
     seed.now.mono_ms += 600_000;
     assert_eq!(seed.engine.duplicate_seed(seed.now), None, "it was stopped");
 }

@@ -7,7 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use semver::Version;
 use updraft_engine::fleet::machine_status::{MachineState, machine_status};
-use updraft_engine::io::NodeRecord;
+use updraft_engine::io::{NodeRecord, ReleaseStep};
 use updraft_protocol::names::{Channel, Platform, Product};
 use updraft_protocol::rollout::{ChannelPolicy, Offer, PastOffer};
 use updraft_simulation::product;
@@ -163,6 +163,7 @@ impl HistoryDriver {
         self.network.power_on(SEED);
         for machine in self.model.machines() {
             self.set_disk_full(machine, false);
+            self.set_broken(machine, false);
             if !self.model.is_terminated(machine) {
                 self.network.power_on(node_of(machine));
             }
@@ -236,6 +237,14 @@ impl HistoryDriver {
                     self.model.attempt_ended(machine, release_of(version), false, head_version);
                 }
                 ObservedEvent::Abandoned(version) => self.model.abandoned(machine, release_of(version), head_version),
+                ObservedEvent::Step(ReleaseStep::BeforeStop, _) => self.model.drained(machine),
+                ObservedEvent::Step(ReleaseStep::BeforeStart, version) => {
+                    self.model.migrated(machine, release_of(version));
+                }
+                ObservedEvent::Step(ReleaseStep::AfterHealthy, version) => {
+                    self.model.returned(machine, release_of(version));
+                }
+                ObservedEvent::Step(..) => {}
                 ObservedEvent::Removed => self.model.removed(machine, head_version),
                 ObservedEvent::RolledBack => self.model.rolled_back(machine),
             }
@@ -256,12 +265,13 @@ impl HistoryDriver {
         let (seed, now) = (self.network.engine(SEED), self.network.wall());
         for machine in self.model.machines() {
             let peer = self.network.id(node_of(machine));
-            let shows_failure = |record| {
+            let state_of = |record| {
                 let presence = seed.presence(peer, record, now);
-                let status = machine_status(record, &followed_channel(), Some(policy_of(&self.network)), presence, now);
-                status.state == MachineState::Failed
+                machine_status(record, &followed_channel(), Some(policy_of(&self.network)), presence, now).state
             };
-            self.model.check_shown_failure(machine, || seed.fleet().get(peer).is_some_and(shows_failure));
+            let state = || seed.fleet().get(peer).map(state_of);
+            self.model.check_shown_failure(machine, || state().is_some_and(|state| state <= MachineState::Failed));
+            self.model.check_shown_health(machine, || state() == Some(MachineState::Unhealthy));
         }
     }
 

@@ -65,6 +65,7 @@ pub(super) enum MachinePlatform {
 
 /// The configuration with which a machine joins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent options")]
 pub(super) struct MachineSpec {
     pub(super) ring: DeploymentRing,
     pub(super) platform: MachinePlatform,
@@ -73,6 +74,8 @@ pub(super) struct MachineSpec {
     pub(super) is_short_lived: bool,
     /// The machine names no product, and has it only while its ring is assigned.
     pub(super) needs_assignment: bool,
+    /// The machine runs release steps: it drains, migrates, and returns to its load balancer.
+    pub(super) has_steps: bool,
 }
 
 impl DeploymentRing {
@@ -88,6 +91,7 @@ impl MachineSpec {
         has_windows: false,
         is_short_lived: false,
         needs_assignment: false,
+        has_steps: false,
     };
 }
 
@@ -125,6 +129,7 @@ pub(super) struct ReleaseSpec {
     pub(super) is_critical: bool,
     /// `--min-from` names the release before.
     pub(super) needs_previous: bool,
+    pub(super) is_irreversible: bool,
 }
 
 impl ReleaseSpec {
@@ -134,6 +139,7 @@ impl ReleaseSpec {
         builds: ReleaseBuilds::Portable,
         is_critical: false,
         needs_previous: false,
+        is_irreversible: false,
     };
 }
 
@@ -266,6 +272,8 @@ pub(super) enum MachineAction {
     /// The machine loses power, and never returns.
     Terminate,
     SetDiskFull(bool),
+    /// The release that has passed its probation fails its health check, until this ends or another release starts.
+    SetBroken(bool),
     Tamper(DiskFault),
 }
 

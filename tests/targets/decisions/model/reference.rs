@@ -20,6 +20,7 @@ use super::violation::RuleViolation;
 mod channel;
 mod commands;
 mod faults;
+mod health;
 mod liveness;
 mod machine;
 mod progress;

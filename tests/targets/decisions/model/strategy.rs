@@ -36,6 +36,8 @@ enum HistoryFeature {
     Platforms,
     Steps,
     Assignments,
+    Outages,
+    Migrations,
 }
 
 /// Four random bits for each feature.
@@ -64,10 +66,11 @@ fn machines(mix: FeatureMix) -> impl Strategy<Value = MachineSpec> {
         mix.flag(HistoryFeature::Windows, 0.6),
         mix.flag(HistoryFeature::Autoscaling, 0.7),
         mix.flag(HistoryFeature::Assignments, 0.7),
+        mix.flag(HistoryFeature::Migrations, 0.7),
     );
-    (rings, flags).prop_map(|(ring, (is_arm, has_windows, is_short_lived, needs_assignment))| {
+    (rings, flags).prop_map(|(ring, (is_arm, has_windows, is_short_lived, needs_assignment, has_steps))| {
         let platform = if is_arm { MachinePlatform::Arm } else { MachinePlatform::Amd };
-        MachineSpec { ring, platform, has_windows, is_short_lived, needs_assignment }
+        MachineSpec { ring, platform, has_windows, is_short_lived, needs_assignment, has_steps }
     })
 }
 
@@ -113,10 +116,14 @@ fn releases(mix: FeatureMix) -> impl Strategy<Value = HistoryStep> {
         (true, false) => ReleaseBuilds::PerPlatform,
         (true, true) => ReleaseBuilds::AmdOnly,
     });
-    let flags = (mix.flag(HistoryFeature::Windows, 0.3), mix.flag(HistoryFeature::Steps, 0.4));
+    let flags = (
+        mix.flag(HistoryFeature::Windows, 0.3),
+        mix.flag(HistoryFeature::Steps, 0.4),
+        mix.flag(HistoryFeature::Migrations, 0.25),
+    );
     (health, proptest::option::weighted(0.5, plans()), builds, flags).prop_map(
-        |(health, rollout, builds, (is_critical, needs_previous))| {
-            HistoryStep::Publish(ReleaseSpec { health, rollout, builds, is_critical, needs_previous })
+        |(health, rollout, builds, (is_critical, needs_previous, is_irreversible))| {
+            HistoryStep::Publish(ReleaseSpec { health, rollout, builds, is_critical, needs_previous, is_irreversible })
         },
     )
 }
@@ -214,6 +221,7 @@ fn steps(mix: FeatureMix) -> impl Strategy<Value = HistoryStep> {
         mix.weight(HistoryFeature::NetworkFaults, 120) => network_faults(),
         mix.weight(HistoryFeature::DiskFaults, 150) => disk_faults(),
         mix.weight(HistoryFeature::Autoscaling, 90) => autoscaling,
+        mix.weight(HistoryFeature::Outages, 90) => on_a_machine(proptest::bool::weighted(0.7).prop_map(MachineAction::SetBroken)),
         mix.weight(HistoryFeature::BuildSeries, 8) => series,
     ]
 }

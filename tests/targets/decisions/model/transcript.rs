@@ -89,6 +89,7 @@ fn machine_text(spec: MachineSpec) -> String {
         (spec.has_windows, ", with windows"),
         (spec.is_short_lived, ", short-lived"),
         (spec.needs_assignment, ", only if assigned"),
+        (spec.has_steps, ", with steps"),
     ];
     format!("{:?}{}", spec.ring, options_text(options))
 }
@@ -122,6 +123,7 @@ impl fmt::Display for TranscriptEntry {
                 let rollout = spec.rollout.map(|plan| format!(" --rollout {plan}")).unwrap_or_default();
                 let options = options_text([
                     (spec.is_critical, " --critical"),
+                    (spec.is_irreversible, " --irreversible"),
                     (spec.needs_previous, " --min-from the release before"),
                     (spec.builds == ReleaseBuilds::PerPlatform, ", one build for each platform"),
                     (spec.builds == ReleaseBuilds::AmdOnly, ", without a build for Arm"),
@@ -141,6 +143,8 @@ impl fmt::Display for TranscriptEntry {
                 MachineAction::Terminate => write!(f, "{machine:?} is terminated"),
                 MachineAction::SetDiskFull(true) => write!(f, "the disk of {machine:?} is full"),
                 MachineAction::SetDiskFull(false) => write!(f, "the disk of {machine:?} has room"),
+                MachineAction::SetBroken(true) => write!(f, "the service of {machine:?} breaks"),
+                MachineAction::SetBroken(false) => write!(f, "the service of {machine:?} is repaired"),
                 MachineAction::Tamper(fault) => write!(f, "the disk of {machine:?} changes ({fault:?})"),
             },
             Self::Refusal => f.write_str("    refused"),
@@ -150,6 +154,7 @@ impl fmt::Display for TranscriptEntry {
                 ObservedEvent::Passed(version) => write!(f, "    {version} passes on {machine:?}"),
                 ObservedEvent::Failed(version) => write!(f, "    {version} fails on {machine:?}"),
                 ObservedEvent::Abandoned(version) => write!(f, "    {version} stays on {machine:?} without a verdict"),
+                ObservedEvent::Step(step, version) => write!(f, "    {machine:?} runs {step} of {version}"),
                 ObservedEvent::Removed => write!(f, "    {machine:?} removes the product"),
                 ObservedEvent::RolledBack => write!(f, "    {machine:?} has rolled back"),
                 ObservedEvent::Progressed(_, changes) => write!(f, "    the seed signs: {}", changes.join("; ")),

@@ -20,6 +20,9 @@ pub(super) enum RuleViolation {
     WrongVerdict { machine: MachineId, release: ReleaseNumber, passed: bool },
     /// A release passes its probation on a machine that knows it to be yanked.
     YankedCommit { machine: MachineId, release: ReleaseNumber },
+    /// A machine leaves a release without draining it, starts one without its migration, or returns one to the load
+    /// balancer that has not passed its probation.
+    WrongStep { machine: MachineId, release: ReleaseNumber },
 
     // Checked at every command and signature of the seed.
     /// The seed refuses a command that has something to do.
@@ -60,6 +63,10 @@ pub(super) enum RuleViolation {
     StuckAttempt { machine: MachineId, release: ReleaseNumber },
     /// The fleet view does not show a machine's failure of the newest release, for example during a retry.
     HiddenFailure { machine: MachineId, release: ReleaseNumber },
+    /// The fleet view shows a broken service as working, or a working one as unhealthy.
+    WrongHealth { machine: MachineId, is_shown_unhealthy: bool },
+    /// A machine whose service works stays drained.
+    OutOfService { machine: MachineId },
     /// A machine's status names another release than its disk.
     WrongStatus { machine: MachineId, disk: Option<ReleaseNumber>, status: Option<ReleaseNumber> },
     /// The seed's fleet view names another release than the machine's disk.
@@ -79,6 +86,8 @@ pub(super) enum InstallBar {
     Yanked,
     Halted,
     BelowFloor,
+    /// The machine has started an irreversible release above this one.
+    Irreversible,
     NoBuild,
     Held,
     /// The channel does not list the release, and it is no step towards one that it lists.
@@ -90,7 +99,7 @@ pub(super) enum InstallBar {
     ClosedStage,
     Paused,
     OutsideWindow,
-    /// As many machines as the rolling update allows are installing already.
+    /// As many machines as the rolling update allows are unavailable already.
     OutOfTurn,
     /// The machine can have a newer release.
     Superseded,

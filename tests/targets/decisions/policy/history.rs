@@ -383,7 +383,8 @@ fn a_late_build_takes_no_machine_to_a_version_that_the_channel_left() {
     let mut seed = ChannelSeed::new();
     seed.offer("1.1.0", None, 10);
     assert!(may_publish(&seed, "1.1.0"));
-    assert!(!may_publish(&seed, "1.1.0+42"), "a channel offers one of both");
+    assert!(!may_publish(&seed, "1.1.0+b42"), "a channel offers one of both");
+    assert!(may_publish(&seed, "1.1.0+2"), "a revision is a newer release");
     seed.offer("1.2.0", None, 20);
     seed.roll_back(Some("1.0.0"), 30).expect("granted");
     for (number, expected) in [("1.0.0", true), ("1.1.0", false), ("1.2.0", false), ("1.2.1", true)] {

@@ -61,11 +61,13 @@ fn installed(number: &str) -> InstalledRelease {
 /// The recovered state of a node that had 1.0.0, after 0.9.0, and stopped while 1.1.0 was on probation.
 fn on_probation(attempts: u32) -> Recovered {
     let health = HealthPolicy {
-        check: HealthProbe::Unit("app.service".to_owned()),
+        check: HealthProbe::Units(vec!["app.service".to_owned()]),
         interval_ms: 1_000,
         timeout_ms: 500,
         successes: 1,
         failures: 1,
+        monitor_interval_ms: 60_000,
+        start_timeout_ms: 10_000,
         probation_ms: 10_000,
     };
     let journal = JournalEntry {

@@ -38,6 +38,8 @@ async fn machines_of_a_group_update_one_after_another_once_their_hooks_agree() {
             timeout_ms: 30_000,
             successes: 1,
             failures: 1,
+            monitor_interval_ms: 60_000,
+            start_timeout_ms: 500,
             probation_ms: 500,
         };
         let command = shell(&format!("test -e '{}' || exit 75", free.display()));

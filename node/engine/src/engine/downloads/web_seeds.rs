@@ -49,6 +49,7 @@ pub(crate) struct WebSeed {
     error: Option<String>,
     /// Whether the web seed is banned for sending corrupt data. The ban lasts until `retry_at_ms`.
     is_banned: bool,
+    has_responded: bool,
 }
 
 impl WebSeed {
@@ -141,10 +142,15 @@ impl Engine {
         }
     }
 
+    /// Whether the last request to some web seed on the network has succeeded.
+    pub(crate) fn reaches_web_seed(&self) -> bool {
+        self.web_seeds.values().any(|seed| seed.has_responded && seed.error.is_none() && !seed.url.starts_with('/'))
+    }
+
     /// Resets the failure count of a web seed after a success.
     fn reset_backoff(&mut self, id: &PeerId) {
         if let Some(seed) = self.web_seeds.get_mut(id).filter(|seed| !seed.is_banned) {
-            (seed.failures, seed.error) = (0, None);
+            (seed.failures, seed.error, seed.has_responded) = (0, None, true);
         }
     }
 

@@ -262,7 +262,9 @@ impl Engine {
 
     /// Removes the products whose plans allow it, and retries removals that have failed.
     pub(crate) fn remove_unassigned(&mut self, now: Now) {
-        for subscription in self.subscriptions.extract_if(.., |subscription| subscription.may_be_removed()) {
+        for mut subscription in self.subscriptions.extract_if(.., |subscription| subscription.may_be_removed()) {
+            subscription.drain();
+            self.effects.extend(subscription.take_effects());
             let installed = subscription.running().map(|running| running.version.clone());
             let SubscriptionSpec { product, channel, directory, .. } = subscription.spec;
             let (activation, retry_ms) = (subscription.settings.activation, Some(now.mono_ms));

@@ -10,7 +10,7 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::members::Standing;
 use updraft_protocol::names::Product;
 use updraft_protocol::node_status::NodeStatus;
-use updraft_protocol::outcome::{InstallOutcome, InstallReport};
+use updraft_protocol::outcome::{InstallOutcome, InstallReport, truncate_message};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::release::Release;
 use updraft_protocol::time::UtcTime;
@@ -23,6 +23,7 @@ use crate::fleet::impact::MAX_NAMED_MACHINES;
 use crate::fleet::listener_uptime::ListenerUptime;
 use crate::fleet::machine_status::MachinePresence;
 use crate::fleet::registry::{NodeRegistry, ReportedAttempt};
+use crate::io::addresses::ip_of;
 use crate::io::token_bucket::{TokenBucket, TokenRate};
 use crate::io::{CommandRefusal, Effect, EventKind, NodeEvent, NodeRecord, Now, StoreEffect};
 
@@ -32,6 +33,8 @@ const REPORT_RATE: TokenRate = TokenRate { per_second: 1, burst: 96 };
 const SCAN_INTERVAL_MS: u64 = 2_000;
 /// Maximum number of node records that are written to disk in one batch.
 const WRITE_BATCH_NODES: usize = 512;
+/// Least interval between two alarms for one unhealthy release. A fault of a database makes all machines unhealthy.
+const UNHEALTHY_ALARM_INTERVAL_MS: u64 = 3_600_000;
 /// Time that machines have to reconnect after the seed was suspended.
 const RECONNECT_GRACE_S: i64 = 3_600;
 
@@ -45,6 +48,8 @@ pub(crate) struct FleetTracker {
     scan_at_ms: u64,
     /// Releases that have failed on some machine since this node started. Each has already raised its one alarm.
     failed: BTreeSet<(Product, Version)>,
+    /// Time of the last alarm for each release that has been unhealthy on some machine.
+    unhealthy: BTreeMap<(Product, Version), u64>,
     /// Number of machines that have begun to install each artifact since the start.
     begun: BTreeMap<Digest, u64>,
 }
@@ -74,7 +79,7 @@ impl Engine {
 
     /// Classifies a machine as connected to this node, away, or gone (not seen for `gone_after_s`).
     pub fn presence(&self, peer: &PeerId, node: &NodeRecord, now: UtcTime) -> MachinePresence {
-        if *peer == self.config.me || self.peers.is_ready(peer) {
+        if self.is_connected(peer) {
             MachinePresence::Connected
         } else if now.seconds_since(node.last_seen) >= self.config.settings.gone_after_s {
             MachinePresence::Gone
@@ -83,10 +88,10 @@ impl Engine {
         }
     }
 
-    /// The display name of a machine: its reported name, or else its peer id.
+    /// The display name of a machine: its reported name, or else the short form of its id.
     pub(crate) fn machine_name(&self, peer: &PeerId) -> String {
         let name = self.fleet().get(peer).and_then(|node| node.status.name.as_ref());
-        name.map_or_else(|| peer.to_string(), ToString::to_string)
+        name.map_or_else(|| peer.short(), ToString::to_string)
     }
 
     /// Removes a node from the fleet. It is added again when it connects again.
@@ -112,6 +117,7 @@ impl Engine {
         // recorded.
         if session.hello.as_ref().is_some_and(|hello| !hello.visitor) {
             registry.mark_seen(peer, now.wall);
+            registry.edit(peer, |node| (node.is_lost, node.address) = (false, ip_of(&session.address)));
         }
         if let Some(grant) = session.member.grant.as_ref().filter(|grant| grant.standing == Standing::Member) {
             registry.note_ticket(peer, &grant.terms);
@@ -122,6 +128,10 @@ impl Engine {
     pub(crate) fn machine_disconnected(&mut self, peer: &PeerId) {
         if self.fleet.rates.remove(peer).is_some() {
             self.fleet.registry.mark_uncounted(peer);
+            if !self.peers.is_pruned(peer) {
+                self.fleet.registry.edit(peer, |node| node.is_lost = true);
+            }
+            self.invalidate_groups(peer);
         }
     }
 
@@ -139,6 +149,7 @@ impl Engine {
     /// Records the status of the machine `peer`, which may be this node itself.
     pub(crate) fn record_status(&mut self, peer: &PeerId, status: NodeStatus, now: Now) {
         let view = self.catalog.view().cloned();
+        self.emit_unhealthy(peer, &status, now);
         let policy_of = |followed: &_| view.as_ref()?.channels.get(followed).map(AsRef::as_ref);
         for ReportedAttempt { product, attempt, is_new_artifact } in
             self.fleet.registry.apply_status(peer, status, policy_of, now.wall)
@@ -159,7 +170,30 @@ impl Engine {
                 self.emit_first_failure(peer, product, attempt);
             }
         }
-        self.invalidate_results(peer);
+        self.invalidate_groups(peer);
+    }
+
+    /// Raises an alarm for a release that `status` newly reports as unhealthy, at most one in `UNHEALTHY_ALARM_INTERVAL_MS`.
+    fn emit_unhealthy(&mut self, peer: &PeerId, status: &NodeStatus, now: Now) {
+        // This node has its own alarm.
+        for (followed, record) in status.products.iter().filter(|_| *peer != self.config.me).collect::<Vec<_>>() {
+            let Some((fault, version)) = record.unhealthy.as_ref().zip(record.runs.clone()) else { continue };
+            let (product, known) = (followed.0.clone(), self.fleet().get(peer).and_then(|node| node.product(followed)));
+            let releases = self.catalog.view().map_or(&[][..], |view| view.releases_of(&product));
+            let key = (product.clone(), version.clone());
+            if known.is_some_and(|known| known.unhealthy.is_some())
+                || releases.iter().all(|release| release.id.version != version)
+                || self.fleet.unhealthy.get(&key).is_some_and(|at_ms| now.mono_ms < at_ms + UNHEALTHY_ALARM_INTERVAL_MS)
+            {
+                continue;
+            }
+            self.fleet.unhealthy.insert(key, now.mono_ms);
+            let (name, reason) = (self.machine_name(peer), truncate_message(&fault.reason));
+            let text =
+                format!("{product} on {name}: {reason}; `updraft fleet --state unhealthy` lists all such machines");
+            let (product, version, peer) = (Some(product), Some(version), Some(peer.clone()));
+            self.push(Effect::Event(NodeEvent { kind: EventKind::Unhealthy, product, version, peer, text }));
+        }
     }
 
     /// Raises one alarm for each failing release, however many machines report it.

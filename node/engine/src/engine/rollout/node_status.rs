@@ -14,7 +14,7 @@ use updraft_protocol::limits::{MAX_CLOSED_GATES, MAX_REPORTED_PRODUCTS};
 use updraft_protocol::members::Standing;
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::node_status::{ClosedGate, NodeStatus, ProductRecord};
-use updraft_protocol::outcome::{InstallOutcome, InstallReport, truncate_message};
+use updraft_protocol::outcome::{FailureOutput, InstallOutcome, InstallReport, truncate_message};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::ControlMessage;
 
@@ -23,9 +23,11 @@ use crate::fleet::machine_status::DOWNLOADING;
 use crate::install::Subscription;
 use crate::install::plan::{GateName, PlanVerdict};
 use crate::io::token_bucket::{TokenBucket, TokenRate};
-use crate::io::{Effect, NodeRecord, Now, StoreEffect, SwarmEffect, WallTimer};
+use crate::io::{Effect, EventKind, NodeRecord, Now, StoreEffect, SwarmEffect, WallTimer};
 use crate::transfer::wanted::DownloadStage;
 
+/// Range of the delay before a node connects to its seed to report a failure, which may have to halt a rollout.
+const FAILURE_DELAY_MS: (u64, u64) = (500, 4_000);
 /// Range of the delay before a node connects to its seed to report an install.
 const INSTALL_DELAY_MS: (u64, u64) = (2_000, 60_000);
 /// Range of the delay before a node connects to its seed to report a status change other than an install.
@@ -105,6 +107,8 @@ impl Engine {
                         is_for_devices: false,
                         is_own: !subscription.is_assigned,
                         is_held: subscription.holds.everything.is_some(),
+                        unhealthy: subscription.health_fault().cloned().map(Box::new),
+                        min_version: subscription.min_version.clone(),
                     },
                 )
             })
@@ -228,7 +232,10 @@ impl Engine {
 
     /// Sends this node's status to the seeds if the status has changed since the last report.
     pub(crate) fn send_status(&mut self, now: Now) {
-        let status = self.node_status();
+        let mut status = self.node_status();
+        if !self.config.settings.reports_output && !self.config.is_seed {
+            status.products.values_mut().flat_map(ProductRecord::outputs).for_each(FailureOutput::clear);
+        }
         if self.status.sent.as_ref().is_some_and(|sent| !has_changed(sent, &status)) {
             return;
         }
@@ -240,11 +247,9 @@ impl Engine {
             }
             self.record_status(&me, status.clone(), now);
         } else if seeds.is_empty() {
-            let (min_ms, max_ms) = if self.has_install_effects() { INSTALL_DELAY_MS } else { CHANGE_DELAY_MS };
-            if self.status.seek_at_ms.is_none_or(|at_ms| at_ms > now.mono_ms + max_ms) {
-                self.status.seek_at_ms = Some(now.mono_ms + self.rng.random_range(min_ms..=max_ms));
-            }
-            return;
+            let is_failure = |effect: &Effect| matches!(effect, Effect::Event(event) if matches!(event.kind, EventKind::InstallFailed | EventKind::Unhealthy));
+            let delay_ms = if self.has_install_effects() { INSTALL_DELAY_MS } else { CHANGE_DELAY_MS };
+            return self.seek_seed(if self.effects.iter().any(is_failure) { FAILURE_DELAY_MS } else { delay_ms }, now);
         } else if !self.status.rate.take(1, now.mono_ms) {
             return;
         }
@@ -257,6 +262,21 @@ impl Engine {
         self.status.sent = Some(status);
         self.status.seek_at_ms = None;
         self.schedule_check_in(now);
+    }
+
+    /// Schedules a connection to a seed after a random delay in this range, unless one is due by then.
+    fn seek_seed(&mut self, (min_ms, max_ms): (u64, u64), now: Now) {
+        if self.status.seek_at_ms.is_none_or(|at_ms| at_ms > now.mono_ms + max_ms) {
+            self.status.seek_at_ms = Some(now.mono_ms + self.rng.random_range(min_ms..=max_ms));
+        }
+    }
+
+    /// Shows the seed soon that this machine is up, unless they are connected.
+    pub(crate) fn check_in_soon(&mut self, now: Now) {
+        if !self.config.is_seed && self.seeds().is_empty() {
+            self.status.sent = None;
+            self.seek_seed(INSTALL_DELAY_MS, now);
+        }
     }
 
     /// Restarts the check-in timer. For about a day, the machine connects to a seed only to report a change.

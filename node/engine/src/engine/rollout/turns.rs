@@ -1,4 +1,4 @@
-//! Rolling updates: of the machines with a label that a channel names, only a limited number install at once, across
+//! Rolling updates: of the machines with a label that a channel names, only a limited number are unavailable at once, across
 //! all products. A turn is one machine's permission to install.
 //!
 //! A machine requests its turn from a seed once its release is unpacked. It releases the turn when it has nothing left
@@ -13,17 +13,15 @@ use std::collections::BTreeMap;
 use rand::RngExt as _;
 use semver::Version;
 use updraft_protocol::members::Standing;
-use updraft_protocol::names::{Channel, Product};
-use updraft_protocol::node_status::{Label, Labels};
 use updraft_protocol::outcome::truncate_message;
 use updraft_protocol::peer::PeerId;
-use updraft_protocol::rollout::{HaltThreshold, Offer, RollingGroup as Group};
+use updraft_protocol::time::UtcTime;
 use updraft_protocol::transfer::ControlMessage;
 use updraft_protocol::units::duration_text;
 
+use super::rolling_groups::{GroupCache, groups};
 use crate::engine::Engine;
 use crate::fleet::counters::ChannelKey;
-use crate::fleet::tally::{is_forgiven, result_of};
 use crate::io::{CommandRefusal, EventKind, NodeRecord, Now, StoreEffect, SwarmEffect, TurnRecord};
 use crate::metadata::catalog::CatalogView;
 
@@ -33,9 +31,7 @@ const RETRY_DELAY_MS: (u64, u64) = (2_000, 4_000);
 /// keep a whole rolling update group as neighbours.
 const SEEK_DELAY_MS: u64 = 30_000;
 /// Time after which a disconnected machine that holds a turn raises an alarm.
-const MISSING_TIMEOUT_S: u32 = 900;
-/// Time for which a seed caches the install results of a release in a rolling update group.
-const RESULTS_TTL_MS: u64 = 2_000;
+pub(super) const MISSING_TIMEOUT_S: u32 = 900;
 
 /// The state of this machine's own turn (its permission to install in a rolling update).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -67,15 +63,10 @@ pub(crate) struct TurnState {
     /// Machines that await the response to a turn message, by the sequence number of the change that must first reach
     /// the disk.
     awaiting_save: BTreeMap<u64, PeerId>,
-    /// Cached install results of each group and release: the time at which the entry expires, then the numbers of
-    /// failed and of finished installs. Counting scans the whole fleet, and waiting machines request turns all the
-    /// time.
-    results: BTreeMap<GroupRelease, (u64, [u64; 2])>,
+    /// Time of the newest offer of the channels that this machine follows.
+    newest_offer: Option<UtcTime>,
+    pub(super) groups: GroupCache,
 }
-
-/// Identifies a release within a rolling update group: the key and value of the group's label, then product, channel
-/// and version.
-type GroupRelease = (Label, Label, Product, Channel, Version);
 
 impl TurnState {
     /// Whether this seed has granted a turn to a machine.
@@ -84,25 +75,24 @@ impl TurnState {
     }
 }
 
-/// Whether `offer` has failed on a machine; `None` if it has no result that counts.
-fn has_failed(node: &NodeRecord, followed: &ChannelKey, offer: &Offer) -> Option<bool> {
-    let result = result_of(node.product(followed)?, offer)?;
-    (!result.has_failed || !is_forgiven(offer, result.at)).then_some(result.has_failed)
-}
-
-/// The rolling update groups that a machine with `labels` belongs to.
-fn groups<'a>(view: &'a CatalogView, labels: &'a Labels) -> impl Iterator<Item = &'a Group> {
-    view.channels.values().flat_map(|policy| &policy.turns).filter(move |group| group.covers(labels))
-}
-
 impl Engine {
     // ---- a machine --------------------------------------------------------------------------
 
     /// Records whether any channel defines a rolling update group, and returns whether this machine belongs to such a
     /// group. A guest never does.
-    pub(crate) fn update_groups(&mut self, view: &CatalogView) -> bool {
+    pub(crate) fn update_groups(&mut self, view: &CatalogView, now: Now) -> bool {
         self.turns.has_groups = view.channels.values().any(|policy| !policy.turns.is_empty());
-        self.standing() != Standing::Guest && groups(view, &self.config.settings.labels).next().is_some()
+        if self.standing() == Standing::Guest || groups(view, &self.config.settings.labels).next().is_none() {
+            return false;
+        }
+        let policies =
+            self.subscriptions.iter().filter_map(|own| view.policy(&own.spec.product, &own.spec.channel).ok()?);
+        let newest = policies.flat_map(|policy| &policy.offers).map(|offer| offer.since).max();
+        // The seed takes a member for down that it has not seen since the offer.
+        if std::mem::replace(&mut self.turns.newest_offer, newest) != newest {
+            self.check_in_soon(now);
+        }
+        true
     }
 
     /// Succeeds if this machine has its turn in the rolling update. Otherwise the error is the reason, for display.
@@ -260,122 +250,6 @@ impl Engine {
         }
     }
 
-    /// Succeeds if the machine `peer` may be granted a turn now. Otherwise the error is the reason for the denial.
-    fn check_turn(&mut self, peer: &PeerId, followed: &ChannelKey, version: &Version, now: Now) -> Result<(), String> {
-        if !self.startup_sync.is_done() {
-            return Err("the seed has just started".to_owned());
-        }
-        let known = self.catalog.view().cloned().zip(self.labels_of(peer).cloned());
-        let Some((view, labels)) = known.filter(|(view, labels)| groups(view, labels).next().is_some()) else {
-            return Err("the seed does not know the group of this machine yet".to_owned());
-        };
-        let policy = view.channels.get(followed);
-        let offer = policy.and_then(|policy| policy.offer(version));
-        let (node, name) = (self.fleet().get(peer), format!("{}:{}", followed.0, followed.1));
-        let runs = node.and_then(|node| node.product(followed)).map(|record| record.runs.as_ref());
-        if runs == Some(None) {
-            // A first install disturbs nothing. Only machines with 0.1.0 request a turn for it.
-            return Ok(());
-        }
-        let is_recalled = policy.zip(runs.flatten()).is_some_and(|(policy, runs)| policy.recalled.contains(runs));
-        if policy.is_some_and(|policy| policy.pause.is_some()) && !is_recalled {
-            return Err(format!("{name} is paused"));
-        }
-        // The machine's metadata may be older than the seed's. A removal names the version that runs.
-        let is_withdrawn = policy.is_some_and(|policy| policy.is_halted(version) || policy.yanked.contains(version));
-        if is_withdrawn && runs != Some(Some(version)) {
-            return Err(format!("{name} does not offer {version} any more"));
-        }
-        // The release may not have been the cause, so a machine on which it failed may retry.
-        let is_retry = node.zip(offer).is_some_and(|(node, offer)| has_failed(node, followed, offer) == Some(true));
-        let halt = policy.and_then(|policy| policy.halt).filter(|_| !is_retry && !is_recalled);
-        for group in groups(&view, &labels) {
-            self.check_capacity(group, is_recalled)?;
-            if let Some((offer, halt)) = offer.zip(halt) {
-                self.check_failures(group, followed, offer, halt, now)?;
-            }
-        }
-        Ok(())
-    }
-
-    fn labels_of(&self, peer: &PeerId) -> Option<&Labels> {
-        if *peer == self.config.me {
-            return Some(&self.config.settings.labels);
-        }
-        self.fleet().get(peer).map(|node| &node.status.labels)
-    }
-
-    /// Succeeds if fewer machines of a rolling update group hold a turn than its max unavailable, so that one more may
-    /// install. A rollback does not wait for a disconnected machine, which may have been terminated.
-    fn check_capacity(&self, group: &Group, is_rollback: bool) -> Result<(), String> {
-        let is_connected = |peer: &PeerId| *peer == self.config.me || self.peers.is_ready(peer);
-        let is_in_group = |(peer, turn): &(&PeerId, &TurnRecord)| {
-            (!is_rollback || is_connected(peer))
-                && (group.covers(&turn.labels) || self.labels_of(peer).is_some_and(|labels| group.covers(labels)))
-        };
-        let granted: Vec<(&PeerId, &TurnRecord)> = self.turns.granted.iter().filter(is_in_group).collect();
-        if (granted.len() as u64) < u64::from(group.at_once) {
-            return Ok(());
-        }
-        // Prefer to name a disconnected machine, because it needs an operator.
-        let Some((peer, turn)) = granted.iter().min_by_key(|(peer, _)| is_connected(peer)) else { return Ok(()) };
-        let more = if granted.len() > 1 { format!(" and {} more", granted.len() - 1) } else { String::new() };
-        let away = if is_connected(peer) {
-            String::new()
-        } else {
-            format!(", which is not connected; `updraft fleet end-turn {}` at the seed lets others go on", peer.short())
-        };
-        Err(format!(
-            "machines with {}={} install {} at a time, and it is the turn of {} ({} {}, since {}){more}{away}",
-            group.key,
-            group.value,
-            group.at_once,
-            self.machine_name(peer),
-            turn.product,
-            turn.version,
-            turn.since
-        ))
-    }
-
-    /// Fails if a release has failed on so many machines of a rolling update group that the channel's failure threshold
-    /// is reached. No minimum number of reports applies, because the machines install one after another.
-    fn check_failures(
-        &mut self,
-        group: &Group,
-        followed: &(Product, Channel),
-        offer: &Offer,
-        halt: HaltThreshold,
-        now: Now,
-    ) -> Result<(), String> {
-        let (halt, (product, channel), version) = (HaltThreshold { min_reports: 1, ..halt }, followed, &offer.version);
-        let key = (group.key.clone(), group.value.clone(), product.clone(), channel.clone(), version.clone());
-        self.turns.results.retain(|_, (until_ms, _)| now.mono_ms < *until_ms);
-        let known = self.turns.results.get(&key).map(|(_, counts)| *counts);
-        let [failed, ended] = known.unwrap_or_else(|| {
-            let nodes = self.fleet().values().filter(|node| group.covers(&node.status.labels));
-            let results = nodes.filter_map(|node| has_failed(node, followed, offer));
-            results.fold([0, 0], |[failed, ended], has_failed| [failed + u64::from(has_failed), ended + 1])
-        });
-        if known.is_none() {
-            self.turns.results.insert(key, (now.mono_ms + RESULTS_TTL_MS, [failed, ended]));
-        }
-        if !halt.is_reached(failed, ended) {
-            return Ok(());
-        }
-        Err(format!(
-            "halted: {product} {version} failed on {failed} of {ended} machines with {}={}; publish a fix, or if only a machine is at fault, run `updraft channel resume {product}:{channel} {version}`",
-            group.key, group.value
-        ))
-    }
-
-    /// Drops the cached install results of the rolling update groups that `peer` belongs to. Called after a status
-    /// report from `peer`.
-    pub(crate) fn invalidate_results(&mut self, peer: &PeerId) {
-        if let Some(node) = self.fleet.registry.nodes().get(peer) {
-            self.turns.results.retain(|(key, value, ..), _| node.status.labels.get(key) != Some(value));
-        }
-    }
-
     /// Ends the turns of machines that were removed from the fleet. Raises an alarm for machines that hold a turn and
     /// stay disconnected.
     pub(crate) fn check_turns(&mut self, now: Now) {
@@ -418,11 +292,16 @@ impl Engine {
         had_one
     }
 
-    /// Ends a machine's turn on an operator's command, so that others can proceed.
+    /// Lets a rolling update go on without a machine, on an operator's command: its turn ends, and it no longer counts
+    /// as unavailable.
     pub(crate) fn end_turn(&mut self, peer: &PeerId) -> Result<(), CommandRefusal> {
-        if self.release_turn(peer) {
-            return Ok(());
+        let is_down = |node: &NodeRecord| !node.is_excused && (node.is_unhealthy() || !self.is_connected(peer));
+        if !self.fleet().get(peer).is_some_and(is_down) && !self.turns.is_granted(peer) {
+            return Err(CommandRefusal::NothingToDo(format!("no machine waits for {}", self.machine_name(peer))));
         }
-        Err(CommandRefusal::NothingToDo(format!("it is not the turn of {}", self.machine_name(peer))))
+        self.release_turn(peer);
+        self.fleet.registry.edit(peer, |node| node.is_excused = true);
+        self.invalidate_groups(peer);
+        Ok(())
     }
 }

@@ -54,6 +54,9 @@ impl Planner<'_> {
             || avoids_disturbance && self.is_unusable()
         {
             Some(GateReason::NothingRuns)
+        } else if name == GateName::Turn && input.is_unhealthy && !matches!(input.assignment, Assignment::Superseded(_))
+        {
+            Some(GateReason::Unhealthy)
         } else if (avoids_disturbance || name == GateName::Rollout)
             && input.request.is_some_and(|request| request.is_immediate && !is_removal)
         {
@@ -96,11 +99,17 @@ impl Planner<'_> {
             GateName::Version if candidate.cause == InstallCause::Update && version < input.installed => {
                 GateReason::Older { offered: version?.clone(), installed: input.installed?.clone() }
             }
+            GateName::Version if version < input.package_version && !candidate.offer?.allows_downgrade => {
+                GateReason::OlderThanPackage { offered: version?.clone(), package: input.package_version?.clone() }
+            }
             GateName::MinFrom if candidate.next.is_none() => GateReason::NoStep {
                 target: version?.clone(),
                 min_from: candidate.target?.min_from.clone()?,
                 installed: input.installed?.clone(),
             },
+            GateName::Floor if version.is_some() && version < input.min_version => {
+                GateReason::Irreversible(input.min_version?.clone())
+            }
             GateName::Floor => {
                 let floor = view.floors.get(product).filter(|floor| version.is_some_and(|version| version < floor));
                 GateReason::BelowFloor(floor?.clone())

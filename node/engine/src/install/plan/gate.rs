@@ -40,7 +40,7 @@ pub enum GateName {
     Platform,
     /// The release is newer than what is installed, or the channel allows this downgrade.
     Version,
-    /// The release is not below the product's security floor.
+    /// The release is not below the product's security floor, nor below an irreversible release that has run here.
     Floor,
     /// The installed version is new enough to step from, or another release leads there.
     MinFrom,

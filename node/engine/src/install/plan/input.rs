@@ -25,8 +25,14 @@ pub struct PlanInput<'a> {
     pub rollback_target: Option<&'a InstalledRelease>,
     /// Whether the installed release came from another channel, and this one never offered it.
     pub is_from_other_channel: bool,
+    /// The lowest version that can read the machine's data.
+    pub min_version: Option<&'a Version>,
+    /// For Updraft itself: the version of its package.
+    pub package_version: Option<&'a Version>,
     /// Damage to the installed release.
     pub damage: Option<&'a TreeDamage>,
+    /// Whether the running release fails its health check.
+    pub is_unhealthy: bool,
     /// Whether the artifact of the installed release is in the store.
     pub is_installed_stored: bool,
     pub situation: LocalSituation<'a>,
@@ -63,7 +69,10 @@ impl<'a> PlanInput<'a> {
             installed: None,
             rollback_target: None,
             is_from_other_channel: false,
+            min_version: None,
+            package_version: None,
             damage: None,
+            is_unhealthy: false,
             is_installed_stored: false,
             situation: LocalSituation::Ready,
             assignment: &Assignment::Followed,

@@ -34,6 +34,8 @@ pub enum GateReason {
     Skipped(InstallCause),
     #[error("nothing runs that could be disturbed")]
     NothingRuns,
+    #[error("the machine is unavailable already, because it is unhealthy")]
+    Unhealthy,
     #[error("an operator asked not to wait")]
     Immediate,
     #[error("{0} is urgent and does not wait for maintenance")]
@@ -51,10 +53,14 @@ pub enum GateReason {
     NotPermitted(ReleaseId, Channel),
     #[error("{offered} is older than {installed}, and the channel does not allow that downgrade")]
     Older { offered: Version, installed: Version },
+    #[error("{offered} is older than the package on this machine, which has {package}")]
+    OlderThanPackage { offered: Version, package: Version },
     #[error("{target} installs over {min_from} or newer, and nothing here leads there from {installed}")]
     NoStep { target: Version, min_from: Version, installed: Version },
     #[error("the security floor is {0}")]
     BelowFloor(Version),
+    #[error("{0} is irreversible, and older releases cannot read this machine's data")]
+    Irreversible(Version),
     #[error("{0} was yanked")]
     Yanked(Version),
     #[error("{} failed: {}; `updraft install {}` on the machine tries it again at once", .0.version, .1, .0.product)]
@@ -142,7 +148,7 @@ fn condition(gate: GateName) -> &'static str {
         GateName::Platform => "no build for this platform is missing",
         GateName::Version => "it is no forbidden downgrade",
         GateName::MinFrom => "no other release must come first",
-        GateName::Floor => "not below a security floor",
+        GateName::Floor => "not below a security floor or an irreversible release",
         GateName::Yank => "not yanked",
         GateName::Quarantine => "it is not in quarantine on this machine",
         GateName::Hold => "there is no hold on it",

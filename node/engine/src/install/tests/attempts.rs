@@ -209,7 +209,7 @@ fn what_is_started_anew_in_its_probation_proves_itself_anew() {
         Some(AttemptState::Probation { probation, .. }) => probation.remaining_ms(),
         state => panic!("it is not on probation: {state:?}"),
     };
-    let is_unit = StartMethod::Unit("app.service".to_owned());
+    let is_unit = StartMethod::Units(vec!["app.service".to_owned()]);
     for (starter, is_own, after_ms) in
         [(None, false, 10_000), (Some(StartMethod::Node), true, 10_000), (Some(is_unit), false, 5_000)]
     {
@@ -292,13 +292,13 @@ fn what_a_check_says_again_and_again_is_told_once() {
     let transaction =
         world.subscription.attempt.as_ref().map(|attempt| attempt.transaction.clone()).expect("on probation");
     let mut said = |output: &str| {
-        world.subscription.report_output(&transaction, "the health check", output);
+        world.subscription.report_output(&transaction, "the health check", true, output);
         !world.subscription.take_effects().is_empty()
     };
     assert_eq!([said("no database\n"), said("no database"), said(" "), said("no network")], [true, false, false, true]);
     let told = (0..1_000).filter(|number| said(&format!("{number} ms"))).count();
     assert!(told < 100, "what changes every time leaves room for other events: {told}");
-    world.subscription.report_output("another", "the activation", "late");
+    world.subscription.report_output("another", "the activation", false, "late");
     assert!(world.subscription.effects.is_empty(), "it is not about this release");
 }
 

@@ -7,7 +7,7 @@ use crate::io::{ProgramFault, TreeInspection};
 fn a_node_in_the_unit_that_it_restarts_takes_its_own_start_for_the_restart() {
     let mut world = with_one_installed();
     world.settings.activation =
-        Some(Activation { starter: StartMethod::Unit("updraft.service".to_owned()), timeout_ms: 5_000 });
+        Some(Activation { starter: StartMethod::Units(vec!["updraft.service".to_owned()]), timeout_ms: 5_000 });
     world.restart();
     reach(&mut world, InstallState::Switched);
     let found = Recovered { disk: DiskState { started_this_node: true, ..world.disk() }, ..world.recovered() };
@@ -205,7 +205,7 @@ fn a_first_release_that_is_yanked_on_probation_stays_listed_over_restarts() {
     let mut world = World::new(settings());
     world.newest = 1;
     reach(&mut world, InstallState::Probation);
-    world.subscription.leave_current(InstallCause::YankRollback, None);
+    world.subscription.leave_current(InstallCause::YankRollback, None, 0);
     world.carry_out(usize::MAX);
     assert_eq!((running(&world), &world.subscription.installed), (Some(1), &None));
     world.restart();

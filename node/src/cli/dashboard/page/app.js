@@ -1,4 +1,4 @@
-// The page: five questions, each with its answer. Its content follows from the URL and the node's last responses.
+// The page: five sections, and a page for each machine. Its content follows from the URL and the node's last responses.
 
 import { get, login, post } from './api.js';
 import { prose } from './command.js';
@@ -7,6 +7,7 @@ import { plural, when } from './format.js';
 import { isPeer } from './machines.js';
 import { changed, link, parameters } from './url.js';
 import * as bytes from './view-bytes.js';
+import * as machine from './view-machine.js';
 import * as rollout from './view-rollout.js';
 import * as runs from './view-runs.js';
 import * as soon from './view-soon.js';
@@ -29,7 +30,8 @@ let newest = 0;
 let place;
 
 function current() {
-  return VIEWS[parameters().ask] ?? runs;
+  const { ask, name } = parameters();
+  return name || (ask === 'why' && overview && isPeer(overview)) ? machine : VIEWS[ask] ?? runs;
 }
 
 async function examine() {
@@ -43,7 +45,9 @@ async function refresh() {
   newest += 1;
   const turn = newest;
   try {
+    // Before the first response it is unknown whether the node is a peer, which shows its own page.
     const query = current().machines?.(parameters()) ?? { limit: 0 };
+    const isFirst = !overview;
     const [fleet, status, { channels }, { releases }, { entries: history }, { findings, may_change }] = await Promise.all([
       get(`/v1/fleet${link(query)}`), get('/v1/status?explain=true'), get('/v1/channels'), get('/v1/releases'), get('/v1/history?limit=8'), examine()]);
     if (turn !== newest) return;
@@ -54,6 +58,7 @@ async function refresh() {
     warnings = news;
     show(document.getElementById('problem'));
     document.body.classList.remove('stale');
+    if (isFirst && isPeer(overview)) return refresh();
     render();
   } catch (problem) {
     if (turn !== newest) return;
@@ -92,21 +97,21 @@ function render() {
   show(document.getElementById('questions'), answers.map(({ name, view, text, tone = '' }, at) =>
     h('a', { class: tone, href: link({ ask: name }), 'aria-current': name === ask && 'page', 'aria-keyshortcuts': `${at + 1}` },
       icon(name),
-      h('span', { class: 'question' }, view.QUESTION),
-      h('span', { class: 'short' }, view.SHORT),
+      h('span', { class: 'title' }, view.TITLE),
       h('span', { class: 'reply' }, text))));
-  // A phone's screen is too small for the answers to all questions.
+  // A phone's screen is too small for the summaries of all sections.
   const urgent = answers.find(({ tone }) => tone === 'bad');
   show(document.getElementById('urgent'), urgent && urgent.name !== ask
-    && h('a', { class: 'banner', href: link({ ask: urgent.name }) }, icon('warning'), h('span', {}, `${urgent.view.QUESTION} ${urgent.text}`)));
+    && h('a', { class: 'banner', href: link({ ask: urgent.name }) }, icon('warning'), h('span', {}, `${urgent.view.TITLE}: ${urgent.text}`)));
   show(document.getElementById('facts'),
     h('p', {}, h('span', { class: 'live' }), `As of ${when(as_of, as_of).replace('today ', '')}`),
     repository && h('p', {}, 'Repository ', h('span', { class: 'mono' }, repository.fingerprint)),
     isSeed && h('p', {}, `${plural(fleet.nodes_known, 'machine')} known`),
-    h('p', { class: 'keys' }, h('kbd', {}, '1'), ' to ', h('kbd', {}, '5'), ' choose a question, ', h('kbd', {}, '/'), ' searches'));
+    h('p', { class: 'keys' }, h('kbd', {}, '1'), ' to ', h('kbd', {}, '5'), ' choose a section, ', h('kbd', {}, '/'), ' searches'));
   const view = current();
-  document.title = `${view.QUESTION} Updraft`;
-  show(document.getElementById('view'), h('h1', {}, view.QUESTION), view.render(overview, parameters()));
+  const title = view.TITLE ?? view.title(overview);
+  document.title = `${title} · Updraft`;
+  show(document.getElementById('view'), h('h1', {}, title), view.render(overview, parameters()));
 }
 
 // Navigates to another URL of this page.
@@ -162,7 +167,7 @@ const CHANGES = {
 };
 
 // The reasons why machines cannot follow a rollback.
-const STRANDED = { gone: 'gone', held: 'held', no_build: 'no build for the platform' };
+const STRANDED = { gone: 'gone', held: 'held', no_build: 'no build for the platform', irreversible: 'an irreversible release has been started' };
 
 // The result of a dry run, as paragraphs.
 function impact({ affected = {}, warnings }) {

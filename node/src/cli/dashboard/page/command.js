@@ -17,6 +17,7 @@ export function hint(text) {
 
 // Formats a message of a node: its times, and its commands, which are between backquotes.
 export function prose(text, now) {
-  const parts = (now ? readable(text, now) : text).split('`');
+  // The node names the machines that it knows. Of others, the end of the id is enough.
+  const parts = (now ? readable(text, now) : text).replace(/\b12D3KooW\w{36}(?=\w{8}\b)/g, '').split('`');
   return parts.map((part, at) => (at % 2 === 1 && at < parts.length - 1 ? h('code', {}, part) : part));
 }

@@ -1,6 +1,5 @@
 // The machines: their counts, and the table with search and filters.
 
-import { prose } from './command.js';
 import { h, icon } from './dom.js';
 import { count, duration, plural, secondsBetween, when } from './format.js';
 import { changed, link } from './url.js';
@@ -74,7 +73,9 @@ function labels(node) {
 function reason(node, product, now) {
   if (product.opens_at) return `until ${when(product.opens_at, now)}`;
   if (product.state === 'offline') return `not connected since ${when(node.last_seen, now)}`;
-  return product.reason ? prose(product.reason, now) : product.state !== 'current' && explain(product).title;
+  // The whole reason is on the machine's page: most rows would repeat it.
+  if (product.state === 'failed') return product.results.filter(({ has_failed }) => has_failed).pop()?.version;
+  return product.gate && explain(product).title;
 }
 
 const URGENCY = Object.keys(STATES);
@@ -86,7 +87,7 @@ function row(node, now) {
   const why = worst.product && reason(node, worst, now);
   const runs = node.products.map(({ product, runs }) => h('div', {}, h('span', { class: 'muted' }, `${product} `), runs ?? 'nothing'));
   return h('tr', { role: 'row' },
-    h('td', { role: 'cell', class: 'name' }, h('a', { href: link({ ask: 'why', name: node.peer_id }), title: node.peer_id }, nameOf(node))),
+    h('td', { role: 'cell', class: 'name' }, h('a', { href: link({ name: node.peer_id }), title: node.peer_id }, nameOf(node))),
     h('td', { role: 'cell', class: 'labels' }, labels(node)),
     h('td', { role: 'cell', class: 'version' }, runs.length > 0 ? runs : 'nothing'),
     h('td', { role: 'cell', class: 'why' }, state(worst.state), why && h('span', { class: 'reason' }, !isOne && `${worst.product}: `, why)),

@@ -4,8 +4,7 @@ import { h } from './dom.js';
 import { bytes, count, percent, when } from './format.js';
 import { isPeer } from './machines.js';
 
-export const QUESTION = 'Where did the bytes come from, and what did they cost?';
-export const SHORT = 'Bytes';
+export const TITLE = 'Traffic';
 
 // The newest release first. The last row sums up everything else, so that the rows add up.
 function releases({ releases, others }) {

@@ -8,8 +8,7 @@ import { isPeer, sum } from './machines.js';
 import { button, offers } from './offers.js';
 import { link } from './url.js';
 
-export const QUESTION = 'Is the rollout healthy?';
-export const SHORT = 'Rollout';
+export const TITLE = 'Rollouts';
 
 // For each health that the node reports, the worst first: its tone, its name, and the answer to the question.
 const HEALTH = {
@@ -125,7 +124,7 @@ function card(channel, overview) {
   if (tone === 'done') return finished(channel, overview, !isSeed);
   const toCome = ['waiting', 'behind', 'offline'].reduce((sum, state) => sum + (states[state] ?? 0), 0);
   const filter = (state) => link({ ask: 'runs', product: row.product, channel: row.channel, state });
-  const failed = (fleet?.reasons ?? []).filter((reason) => reason.state === 'failed');
+  const failed = (fleet?.reasons ?? []).filter((reason) => ['unhealthy', 'failed'].includes(reason.state));
   return h('li', { class: 'card rollout' },
     h('div', { class: 'heading' }, title(channel, as_of)),
     isSeed && h('dl', { class: 'numbers' },
@@ -133,10 +132,11 @@ function card(channel, overview) {
       number(states.installing ?? 0, 'installing', filter('installing')),
       number(toCome, 'to come', toCome === states.waiting && filter('waiting')),
       number(states.blocked ?? 0, 'blocked', filter('blocked')),
+      states.unhealthy > 0 && number(states.unhealthy, 'unhealthy', filter('unhealthy')),
       number(states.failed ?? 0, 'failed', filter('failed'))),
     offers(row, as_of, may_change && isSeed),
     failed.length > 0 && h('ul', { class: 'words' }, failed.slice(0, 4).map((reason) =>
-      h('li', {}, h('a', { href: filter('failed') }, plural(reason.nodes, 'machine')), ' ', prose(reason.reason ?? '', as_of)))),
+      h('li', {}, h('a', { href: filter(reason.state) }, plural(reason.nodes, 'machine')), ' ', prose(reason.reason ?? '', as_of)))),
     isSeed && chart(channel, as_of),
     rules(row),
     isSeed && (changes(row, may_change) || commands(row)));
@@ -156,7 +156,7 @@ export function render(overview) {
 }
 
 function summary([{ row, version, reply, states }], isPeer) {
-  const failed = isPeer ? 'this machine' : plural(Math.max(states.failed ?? 0, row.outcomes?.failed ?? 0, 1), 'machine');
+  const failed = isPeer ? 'this machine' : plural(Math.max((states.failed ?? 0) + (states.unhealthy ?? 0), row.outcomes?.failed ?? 0, 1), 'machine');
   const words = { FAILED: failed, PRODUCT: row.product, NAME: `${row.product} ${version}` };
   return reply.replace(/FAILED|PRODUCT|NAME/g, (word) => words[word]);
 }

@@ -5,8 +5,7 @@ import { count, percent, plural } from './format.js';
 import { isFiltered, isPeer, query, sum, table } from './machines.js';
 import { changed } from './url.js';
 
-export const QUESTION = 'Who runs what?';
-export const SHORT = 'Runs';
+export const TITLE = 'Machines';
 export const machines = query;
 
 // Machines that are not gone, and those of them that are up to date.

@@ -7,8 +7,7 @@ import { isPeer } from './machines.js';
 import { link } from './url.js';
 import { commands } from './view-rollout.js';
 
-export const QUESTION = 'What must I do soon?';
-export const SHORT = 'To do';
+export const TITLE = 'Tasks';
 
 const LEVELS = { problem: 'Now', warning: 'Soon' };
 
@@ -30,6 +29,7 @@ function tasks(overview) {
   }
   for (const { product, channel, counts } of fleet.channels) {
     const number = (state) => counts.reduce((sum, row) => sum + (row.state === state && !['pause', 'halt'].includes(row.gate) ? row.nodes : 0), 0);
+    machines(number('unhealthy'), `cannot pass the health check of ${product} ${channel}`, { product, channel, state: 'unhealthy' });
     machines(number('failed'), `could not install the new release of ${product} ${channel}`, { product, channel, state: 'failed' });
     machines(number('blocked'), `cannot update ${product} ${channel} until an operator acts`, { product, channel, state: 'blocked' });
   }

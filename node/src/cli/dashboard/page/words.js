@@ -2,6 +2,7 @@
 
 // Names of the states, the most urgent first.
 export const STATES = {
+  unhealthy: 'Unhealthy',
   failed: 'Failed',
   blocked: 'Blocked',
   gone: 'Gone',
@@ -13,7 +14,7 @@ export const STATES = {
 };
 
 // States that need an operator.
-export const PERSON = ['failed', 'blocked', 'behind'];
+export const PERSON = ['unhealthy', 'failed', 'blocked', 'behind'];
 
 // For each closed gate: a short reason, advice, and optionally a command. PRODUCT and CHANNEL are replaced.
 export const GATES = {
@@ -21,7 +22,7 @@ export const GATES = {
   platform: ['There is no build for its platform', 'Publish one with --platform.'],
   version: ['It runs a newer release than the channel has', 'Publish a higher version, or allow a downgrade.'],
   min_from: ['An intermediate release is missing', 'Publish a release that this version can install.'],
-  floor: ['The release is below the security floor', 'Publish a higher version.'],
+  floor: ['The release is below the security floor, or below an irreversible one', 'Publish a higher version.'],
   yank: ['The release was yanked', 'Publish a higher version.'],
   halt: ['The release is halted', 'Publish a fix. If only the machines were at fault, run at the seed:', 'updraft channel resume PRODUCT:CHANNEL'],
   pause: ['The channel is paused', 'To resume, run at the seed:', 'updraft channel resume PRODUCT:CHANNEL'],
@@ -34,10 +35,11 @@ export const GATES = {
   freshness: ['The signed metadata is too old', 'Check that the seed runs and that the machine reaches a peer.'],
   equivocation: ['Two signed files contradict each other', 'A key may be stolen. Replace the timestamp key.'],
   consent: ['The pre-install hook defers the install', 'Nothing to do. To update earlier, run on the machine:', 'updraft install PRODUCT --now'],
-  turn: ['Waiting for its turn in a rolling update', 'Nothing to do, unless the reason names a machine that does not come back.'],
+  turn: ['Waiting for its turn in a rolling update', 'Nothing to do, unless the reason names a machine that is down or unhealthy.'],
 };
 
 const UNKNOWN = {
+  unhealthy: ['The service fails its health check', 'Repair the cause, or publish a fix. The machine takes it without waiting for a turn.'],
   failed: ['The release failed', 'The install is retried later. To retry now, run on the machine:', 'updraft install PRODUCT'],
   behind: ['No reason was reported', 'Run on the machine:', 'updraft status --explain'],
   installing: ['Installing now', 'Nothing to do.'],

@@ -141,12 +141,16 @@ impl<'a> FleetSnapshot<'a> {
             runs: record.runs.clone(),
             now: status.into_owned(),
             last: record.last.clone(),
+            unhealthy: record.unhealthy.as_deref().cloned(),
+            results: record.results.clone(),
         };
         FleetNode {
             peer_id: peer.clone(),
             name: node.status.name.clone(),
             labels: node.status.labels.clone(),
             agent: node.status.agent.clone(),
+            platform: node.status.platform.clone(),
+            address: node.address,
             ticket: node.terms.as_ref().map(|terms| terms.ticket.clone()),
             ticket_until: node.terms.as_ref().and_then(|terms| terms.until),
             connected: contact == MachinePresence::Connected,

@@ -6,6 +6,7 @@ use super::{InstallWorker, InstallWorkers};
 use crate::config::SubscriptionConfig;
 use crate::engine::io::{Activation, StartMethod};
 use crate::installer;
+use crate::platform::service;
 use crate::store::state::StateError;
 
 impl InstallWorkers {
@@ -31,6 +32,8 @@ impl InstallWorker {
             }
             self.tasks.block_on(installer::stop(root, activation))?;
         }
+        // Only a product with steps has the script.
+        let _ = std::fs::remove_file(root.join(service::STEP_SCRIPT));
         let left = self.install_dir.uninstall().map_err(text)?;
         forgotten(state.forget_install(root).and_then(|()| state.forget_assigned(root)))?;
         Ok(left.into_iter().map(|path| path.display().to_string()).collect())

@@ -11,7 +11,7 @@ use updraft_protocol::release::{ArtifactFormat, ManifestRef, ReleaseContent, Rel
 use updraft_test_support::DEADLINE;
 
 use super::*;
-use crate::engine::io::{AttemptOutcome, EventKind, InstallState, InstalledRelease};
+use crate::engine::io::{AttemptOutcome, CheckRequest, EventKind, HookContext, InstallState, InstalledRelease};
 
 struct Fixture {
     scratch: tempfile::TempDir,
@@ -83,6 +83,8 @@ impl Fixture {
             min_from: None,
             notes: ReleaseNotes::None,
             critical: false,
+            irreversible_since: None,
+            has_steps: false,
             attributes: BTreeMap::new(),
         }
     }
@@ -91,9 +93,8 @@ impl Fixture {
 fn check() -> InstallEffect {
     InstallEffect::Check {
         transaction: "check".to_owned(),
-        number: 1,
-        check: HealthProbe::Command(vec!["true".to_owned()]),
-        timeout_ms: 600_000,
+        request: CheckRequest { number: 1, is_probe: true, restarts: None, wants_log: false },
+        settings: Box::default(),
         context: HookContext {
             product: "app".parse().expect("a name"),
             version: "1.0.0".parse().expect("a version"),
@@ -238,7 +239,7 @@ async fn one_directory_unpacks_at_a_time_and_holds_up_no_other_ones_health() {
     let release = Arc::new(fixture.release());
     let unpacking = fixture.installs.unpacking.clone().try_acquire_owned().expect("nobody unpacks yet");
     let stage = InstallEffect::Stage {
-        allow_setuid: false,
+        settings: Box::default(),
         transaction: "one".to_owned(),
         release,
         patch: None,

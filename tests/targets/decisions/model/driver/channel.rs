@@ -102,8 +102,14 @@ impl HistoryDriver {
                 build.id.platform = platform_of(*platform);
             }
             let min_from = number.0.checked_sub(1).filter(|_| spec.needs_previous).map(ReleaseNumber).map(version_of);
-            let build =
-                Release { path: build.id.path(&build.file_name), critical: spec.is_critical, min_from, ..build };
+            let irreversible_since = spec.is_irreversible.then(|| version_of(number));
+            let build = Release {
+                path: build.id.path(&build.file_name),
+                critical: spec.is_critical,
+                min_from,
+                irreversible_since,
+                ..build
+            };
             self.network.push_release(&build, manifest, spec.rollout.map(schedule_of).as_ref());
             // The hash is part of the protocol, and an input of the model.
             let percentile = |machine| percentile_of(&build.artifact, peer_id(node_of(MachineId(machine))).as_bytes());

@@ -36,10 +36,11 @@ impl HistoryDriver {
     pub(super) fn join(&mut self, spec: MachineSpec) {
         let machine = self.model.join(spec);
         let terms = Terms { member_for_s: spec.is_short_lived.then_some(MEMBERSHIP_S), ..terms("machines") };
-        let node = self.network.add_configured(&self.repository, &terms, spec.needs_assignment, |config| {
-            (config.platform, config.settings.labels) = (platform_of(spec.platform), labels_of(spec.ring));
-            config.settings.maintenance.windows = if spec.has_windows { maintenance_windows() } else { Vec::new() };
-        });
+        let node =
+            self.network.add_configured(&self.repository, &terms, (spec.needs_assignment, spec.has_steps), |config| {
+                (config.platform, config.settings.labels) = (platform_of(spec.platform), labels_of(spec.ring));
+                config.settings.maintenance.windows = if spec.has_windows { maintenance_windows() } else { Vec::new() };
+            });
         for (release, _) in self.model.releases().filter(|(_, health)| !health.works_on(machine)) {
             self.network.make_unhealthy(node, &version_of(release).to_string());
         }
@@ -55,7 +56,12 @@ impl HistoryDriver {
         let subscriptions = self.network.engine(node).subscriptions();
         let is_impossible = match action {
             MachineAction::Hold | MachineAction::Unhold | MachineAction::InstallNow => subscriptions.is_empty(),
-            MachineAction::Tamper(_) => subscriptions.iter().all(|subscription| subscription.is_assigned),
+            // The model leaves out what a backup does to migrated data.
+            MachineAction::Tamper(_) => {
+                subscriptions.iter().all(|subscription| subscription.is_assigned)
+                    || self.model.has_irreversible_release()
+            }
+            MachineAction::SetBroken(true) => self.network.is_installing(node) || !self.model.runs_proven(machine),
             _ => false,
         };
         if is_impossible {
@@ -81,8 +87,10 @@ impl HistoryDriver {
                 let options = RollbackOptions { hold: true, ..RollbackOptions::default() };
                 self.model.set_rolling_back(machine, true);
                 self.give(node, OperatorCommand::RollBack { product, options, kept: BTreeMap::new(), request_id: 0 });
-                self.model.set_rolling_back(machine, false);
+                // The switch follows the drain.
                 self.network.run_until(0, |_| false);
+                self.update_model();
+                self.model.set_rolling_back(machine, false);
             }
             MachineAction::Relabel => self.network.relabel(node, labels_of(self.model.relabel(machine))),
             MachineAction::Stop(kind) => self.stop(node, kind),
@@ -96,6 +104,7 @@ impl HistoryDriver {
                 self.model.terminate(machine);
             }
             MachineAction::SetDiskFull(is_full) => self.set_disk_full(machine, is_full),
+            MachineAction::SetBroken(is_broken) => self.set_broken(machine, is_broken),
             MachineAction::Tamper(fault) => self.tamper(machine, fault),
         }
         self.update_presence();
@@ -116,7 +125,17 @@ impl HistoryDriver {
         self.model.set_disk_full(machine, is_full);
     }
 
+    pub(super) fn set_broken(&mut self, machine: MachineId, is_broken: bool) {
+        self.network.set_broken(node_of(machine), is_broken);
+        self.model.set_broken(machine, is_broken);
+    }
+
     pub(super) fn stop(&mut self, node: usize, kind: StopKind) {
+        // The seed may act on the loss of a machine before the simulation returns.
+        if let Some(number) = node.checked_sub(1) {
+            self.update_model();
+            self.model.set_presence(MachineId(number), false, false);
+        }
         match kind {
             StopKind::Shutdown => self.network.shut_down(node),
             StopKind::PowerLoss => self.network.power_off(node),
@@ -145,6 +164,7 @@ impl HistoryDriver {
             }
             DiskFault::MoveCurrent | DiskFault::RestoreDirectory { .. } => return self.log(TranscriptEntry::Refusal),
         }
+        self.set_broken(machine, false);
         self.model.tamper(machine, fault, self.network.version_on_disk(node).as_ref().map(release_of));
         self.network.power_on(node);
     }

@@ -19,7 +19,11 @@ impl ReferenceModel {
     /// Adds a release. `percentiles` has those of all machines for each build.
     pub(in crate::model) fn publish(&mut self, spec: ReleaseSpec, percentiles: Vec<[u16; MAX_MACHINES]>) {
         let number = ReleaseNumber(self.releases.len());
-        self.releases.push(ReleaseModel::new(number, spec, percentiles));
+        let earlier = self.releases.iter().filter(|release| !self.channel.yanked.contains(&release.number));
+        let inherited = earlier.filter_map(|release| release.irreversible_since).max();
+        let mut release = ReleaseModel::new(number, spec, percentiles);
+        release.irreversible_since = spec.is_irreversible.then_some(number).or(inherited);
+        self.releases.push(release);
         let plan = spec.rollout.or(self.channel.plan).unwrap_or(RolloutPlan::ALL_AT_ONCE);
         self.channel.offers.insert(number, ChannelOffer::new(plan));
         self.channel.rollback_target = None;

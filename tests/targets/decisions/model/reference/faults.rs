@@ -22,6 +22,8 @@ impl ReferenceModel {
     /// Notes whether a machine runs, and whether it and the seed both run and can reach each other.
     pub(in crate::model) fn set_presence(&mut self, machine: MachineId, is_on: bool, is_reachable: bool) {
         let host = &mut self.machines[machine.0];
+        let was_seen = host.is_connected(self.now_ms).then_some(self.now_ms);
+        host.lost_ms = host.lost_ms.or(was_seen).filter(|_| !is_reachable && self.seed_since_ms.is_some());
         host.on_since_ms = is_on.then(|| host.on_since_ms.unwrap_or(self.now_ms));
         host.reachable_since_ms = is_reachable.then(|| host.reachable_since_ms.unwrap_or(self.now_ms));
     }
@@ -89,7 +91,7 @@ impl ReferenceModel {
         }
         let works = |release: &ReleaseNumber| self.releases[release.0].spec.health.works_on(machine);
         (host.current, host.committed) = (found, found.filter(works));
-        (host.recovery, host.attempt) = (Some(beliefs), None);
+        (host.recovery, host.attempt, host.was_tampered_with) = (Some(beliefs), None, true);
         host.note_change(self.now_ms);
         for release in &mut self.releases {
             release.results[machine.0].forget();

@@ -9,8 +9,11 @@ use crate::model::violation::RuleViolation;
 impl ReferenceModel {
     /// Checks that the seed and all machines have done what they have had time for.
     pub(in crate::model) fn check_deadlines(&mut self) {
-        let late =
-            || self.machines.iter().find_map(|host| self.check_attempt(host).or_else(|| self.check_target(host)));
+        let late = || {
+            self.machines.iter().find_map(|host| {
+                self.check_attempt(host).or_else(|| self.check_target(host)).or_else(|| self.check_in_service(host))
+            })
+        };
         self.report(self.check_progress().or_else(late));
     }
 
@@ -52,6 +55,7 @@ impl ReferenceModel {
 
     /// The time by which a machine has had its turn; `None` if it may wait for ever. An update waits for an absent
     /// machine that may hold a turn, and after a failure of a release from `first` on. A rollback waits for neither.
+    /// Both wait for an unhealthy machine.
     fn turn_due_ms(&self, first: ReleaseNumber, is_rollback: bool) -> Option<u64> {
         let has_failed =
             self.releases[first.0..].iter().flat_map(|release| &release.results).any(|on| on.has_ever_failed);
@@ -61,7 +65,8 @@ impl ReferenceModel {
             None => other.last_reachable_ms,
         };
         let last_ms = self.machines.iter().map(active_ms).max()?.max(self.channel_changed_ms);
-        (is_rollback || (all_connected && !has_failed)).then_some(last_ms + TIMER_DEADLINE_MS)
+        let all_healthy = self.machines.iter().all(|other| other.outages.is_empty());
+        (all_healthy && (is_rollback || (all_connected && !has_failed))).then_some(last_ms + TIMER_DEADLINE_MS)
     }
 
     /// Checks the views of a machine that is not installing against its disk.
@@ -90,6 +95,7 @@ impl ReferenceModel {
         let (host, release) = (&self.machines[machine.0], self.channel.newest());
         let is_standing = self.release(release).on(host).reported() == Some(false)
             && !self.channel.yanked.contains(&release)
+            && MachineView { model: self, host, known: &self.channel, committed: host.committed }.wants_product()
             && host.current <= Some(release)
             && host.is_settled
             && host.is_connected(self.now_ms)
@@ -113,6 +119,9 @@ impl ReferenceModel {
             MachineView { model: self, host, known: channel, committed: host.committed }.wants_product()
                 && release.spec.health.works_on(host.id)
                 && release.percentile(host).is_some()
+                && host.min_release <= Some(newest)
+                && !host.was_stranded
+                && !host.may_be_unhealthy_with(newest)
                 && !(host.is_terminated || host.holds.covers(newest) || release.on(host).has_ever_failed)
                 && (host.current <= Some(newest) || channel.rollback_target == Some(newest))
         };

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::health::ServiceOutage;
 use super::{CONNECT_DEADLINE_MS, REPORT_DEADLINE_MS, TIMER_DEADLINE_MS};
 use crate::model::history::{DeploymentRing, MachineId, MachineSpec, ReleaseNumber};
 
@@ -50,6 +51,20 @@ pub(super) struct MachineModel {
     /// Time until which a full disk, or the backoff after it, may delay installs.
     pub(super) disk_full_until_ms: u64,
     pub(super) is_terminated: bool,
+    pub(super) was_tampered_with: bool,
+    pub(super) outages: Vec<ServiceOutage>,
+    /// The load balancer sends requests to the machine.
+    pub(super) is_in_service: bool,
+    pub(super) drained_ms: u64,
+    /// The release whose migration has run since the last switch.
+    pub(super) migrated: Option<ReleaseNumber>,
+    /// The newest irreversible release whose data the machine has.
+    pub(super) min_release: Option<ReleaseNumber>,
+    /// The current release has not passed its probation, and there is no way back from it.
+    pub(super) is_stranded: bool,
+    pub(super) was_stranded: bool,
+    /// Time at which the seed certainly saw the machine's session break off, if it has not been reachable since.
+    pub(super) lost_ms: Option<u64>,
     pub(super) on_since_ms: Option<u64>,
     /// Time since which the machine and the seed both run and can reach each other.
     pub(super) reachable_since_ms: Option<u64>,
@@ -79,6 +94,15 @@ impl MachineModel {
             is_rolling_back: false,
             disk_full_until_ms: 0,
             is_terminated: false,
+            was_tampered_with: false,
+            outages: Vec::new(),
+            is_in_service: false,
+            drained_ms: now_ms,
+            migrated: None,
+            min_release: None,
+            is_stranded: false,
+            was_stranded: false,
+            lost_ms: None,
             on_since_ms: Some(now_ms),
             reachable_since_ms: None,
             last_reachable_ms: now_ms,
@@ -94,6 +118,7 @@ impl MachineModel {
             self.recovery = None;
         }
         self.is_settled |= self.recovery.is_none() && self.has_reported(self.changed_ms, now_ms);
+        self.forget_outages(now_ms);
         if self.reachable_since_ms.is_some() {
             self.last_reachable_ms = now_ms;
         }

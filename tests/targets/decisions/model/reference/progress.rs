@@ -18,7 +18,7 @@ const ENOUGH_CANARIES: usize = 5;
 /// Length of the list above which superseded offers are dropped.
 const LIST_ROOM: usize = 8;
 /// Time after which a machine that has not connected is gone.
-const GONE_AFTER_MS: u64 = 7 * DAY_MS;
+pub(super) const GONE_AFTER_MS: u64 = 7 * DAY_MS;
 
 /// An offer as the seed has signed it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -84,6 +84,9 @@ struct ShareBounds {
     is_connected: bool,
     may_have_passed: bool,
     may_have_failed: bool,
+    /// The release may have failed on the machine without a way back, which halts it at any failure rate.
+    may_be_stranded: bool,
+    must_be_stranded: bool,
     /// The result that the seed certainly has.
     reported: Option<bool>,
 }
@@ -212,9 +215,20 @@ impl ReferenceModel {
         // A failed step counts for the release that it leads to.
         let steps = &self.releases[..release.min_from().map_or(0, |_| release.number.0)];
         let may_have_failed = results.may_have_failed || steps.iter().any(|step| step.on(host).has_ever_failed);
+        // An outage counts as a failure for certain until the release is good, unless an operator has resumed it.
+        let is_failing = host.reported_outage(self.now_ms) == Some(release.number)
+            && !offer.has_worked()
+            && release.forgiven_ms.is_none();
+        let may_be_unhealthy = host.may_be_unhealthy_with(release.number);
+        let may_have_failed = may_have_failed || may_be_unhealthy;
+        let reported = match results.reported() {
+            Some(true) if may_be_unhealthy => is_failing.then_some(false),
+            reported => reported,
+        };
         let has_begun = results.has_begun || steps.iter().any(|step| step.on(host).has_begun);
         let is_connected = host.is_connected(self.now_ms);
         let is_ahead = host.committed > Some(release.number);
+        let may_be_ahead = is_ahead || host.is_stranded;
         let may_go_back = self.channel.rollback_target == Some(release.number)
             || host.committed.is_some_and(|committed| self.channel.recalled.contains(&committed));
         // The seed learns of a hold only as the gate of a release.
@@ -227,7 +241,7 @@ impl ReferenceModel {
             && (!host.spec.needs_assignment || host.committed.is_some())
             && release.number.0 > 0
             && !self.has_elapsed(host.last_connected_ms, GONE_AFTER_MS - HOUR_MS)
-            && !(is_ahead || host.holds.everything || !host.holds.releases.is_empty());
+            && !(may_be_ahead || host.holds.everything || !host.holds.releases.is_empty());
         Some(ShareBounds {
             build: release.spec.builds.build_for(host.spec.platform)?,
             percentile,
@@ -238,7 +252,13 @@ impl ReferenceModel {
             is_connected,
             may_have_passed: results.may_have_passed || host.committed == Some(release.number),
             may_have_failed,
-            reported: results.reported(),
+            may_be_stranded: host.was_stranded && may_have_failed,
+            must_be_stranded: host.is_stranded
+                && host.is_settled
+                && host.current == Some(release.number)
+                && host.attempt.is_none()
+                && host.has_reported(host.attempted_ms, self.now_ms),
+            reported,
         })
     }
 
@@ -289,7 +309,8 @@ impl ReferenceModel {
         let mut offer = bounds.offer;
         let violation = if signed.is_halted && !offer.is_halted {
             offer.is_halted = true;
-            (!bounds.may_be_failing() || bounds.must_be_proven(now_ms))
+            let may_be_stranded = bounds.shares.iter().any(|share| share.may_be_stranded);
+            (!(bounds.may_be_failing() || may_be_stranded) || bounds.must_be_proven(now_ms))
                 .then_some(RuleViolation::NeedlessHalt { release })
         } else if signed.first_percent > offer.first_percent {
             offer.first_percent = signed.first_percent;
@@ -359,7 +380,11 @@ impl ReferenceModel {
             let is_overdue =
                 due_ms.is_some_and(|due_ms| due_ms + TIMER_DEADLINE_MS <= channel.stage_clock_ms(self.now_ms));
             let must_open = is_overdue && channel.pause.is_none() && !bounds.may_be_failing();
-            if bounds.must_be_failing(|reached| reached.min(HALT_MIN_RESULTS)) && !bounds.may_be_proven(self.now_ms) {
+            let is_stranded =
+                bounds.shares.iter().any(|share| share.must_be_stranded && bounds.counted(share) == Some(false));
+            if (is_stranded || bounds.must_be_failing(|reached| reached.min(HALT_MIN_RESULTS)))
+                && !bounds.may_be_proven(self.now_ms)
+            {
                 Some(RuleViolation::MissedHalt { release })
             } else if offer.has_worked() && bounds.must_be_failing(|_| 1) && !bounds.may_be_proven(self.now_ms) {
                 Some(RuleViolation::FailingButGood { release })

@@ -52,12 +52,14 @@ pub(super) struct ReleaseModel {
     /// The rollout percentile of each machine for each build, in hundredths of a percent.
     percentiles: Vec<[u16; MAX_MACHINES]>,
     pub(super) results: [MachineResults; MAX_MACHINES],
-    forgiven_ms: Option<u64>,
+    /// The newest irreversible release whose migration this one contains.
+    pub(super) irreversible_since: Option<ReleaseNumber>,
+    pub(super) forgiven_ms: Option<u64>,
 }
 
 impl ReleaseModel {
     pub(super) fn new(number: ReleaseNumber, spec: ReleaseSpec, percentiles: Vec<[u16; MAX_MACHINES]>) -> Self {
-        Self { number, spec, percentiles, results: Default::default(), forgiven_ms: None }
+        Self { number, spec, percentiles, results: Default::default(), irreversible_since: None, forgiven_ms: None }
     }
 
     /// The lowest release from which a machine may update to this one.

@@ -33,7 +33,11 @@ impl MachineView<'_> {
     /// Whether the machine certainly needs its turn for a change.
     fn needs_turn(self) -> bool {
         let host = self.host;
-        self.takes_turns() && host.forced.is_none() && host.recovery.is_none() && !host.was_relabelled
+        self.takes_turns()
+            && host.forced.is_none()
+            && host.recovery.is_none()
+            && !host.was_relabelled
+            && host.outages.is_empty()
     }
 
     pub(super) fn takes_turns(self) -> bool {
@@ -59,6 +63,7 @@ impl MachineView<'_> {
             (known.yanked.contains(&release), InstallBar::Yanked),
             (known.is_halted(release), InstallBar::Halted),
             (known.is_below_floor(release), InstallBar::BelowFloor),
+            (Some(release) < self.host.min_release, InstallBar::Irreversible),
             (self.model.release(release).percentile(self.host).is_none(), InstallBar::NoBuild),
             (holds.everything || (holds.covers(release) && self.host.forced.is_none()), InstallBar::Held),
         ])
@@ -130,6 +135,12 @@ impl ReferenceModel {
         let is_repeated = host.committed == Some(release)
             && host.current == Some(release)
             && host.on_since_ms.is_none_or(|on_ms| on_ms >= host.attempted_ms);
+        if Some(release) < host.min_release {
+            return self.report(Some(RuleViolation::ForbiddenInstall(machine, release, InstallBar::Irreversible)));
+        } else if host.is_in_service && !host.was_tampered_with && host.current != Some(release) {
+            return self.report(Some(RuleViolation::WrongStep { machine, release }));
+        }
+        let irreversible_since = self.release(release).irreversible_since;
         if host.is_rolling_back {
             self.roll_back_locally(machine, release, &known);
         } else if is_repeated && !is_recovery {
@@ -146,7 +157,9 @@ impl ReferenceModel {
             self.begin_attempt(machine, release, &known, head_version);
         }
         let host = &mut self.machines[machine.0];
-        (host.current, host.attempted_ms) = (Some(release), self.now_ms);
+        (host.current, host.attempted_ms, host.migrated) = (Some(release), self.now_ms, None);
+        host.min_release = host.min_release.max(irreversible_since);
+        host.end_outage(self.now_ms);
     }
 
     fn begin_attempt(&mut self, machine: MachineId, release: ReleaseNumber, known: &ChannelState, head_version: u64) {
@@ -169,14 +182,16 @@ impl ReferenceModel {
         }
     }
 
-    /// Whether other machines certainly hold all turns. A rollback does not wait for one that is away.
+    /// Whether as many other machines as allowed are certainly unavailable. A rollback does not wait for one that is away.
     fn is_out_of_turn(&self, view: MachineView<'_>, head_version: u64) -> bool {
         let since_known = self.signed.range(head_version..).map(|(_, state)| state).chain([view.known]);
         let limit = since_known.map(|state| state.turns.unwrap_or(usize::MAX)).max();
         let holders = self.machines.iter().filter(|other| {
-            other.attempt.is_some_and(|attempt| attempt.has_turn)
+            let has_turn = other.attempt.is_some_and(|attempt| attempt.has_turn)
+                && (!view.needs_release() || other.is_connected(self.now_ms));
+            (has_turn || other.is_unavailable(view.needs_release(), self.now_ms))
                 && other.spec.ring == view.host.spec.ring
-                && (!view.needs_release() || other.is_connected(self.now_ms))
+                && other.id != view.host.id
         });
         // A machine keeps its turn from one install to the next, also one that it got under another limit.
         Some(holders.count()) >= limit && view.host.has_reported(view.host.attempted_ms, self.now_ms)
@@ -195,7 +210,7 @@ impl ReferenceModel {
         let left = host.current.filter(|current| *current != target).or(believed.last().copied()).unwrap_or(target);
         let between = known.listed().filter(|other| target < *other && *other < left && !known.yanked.contains(other));
         host.holds.releases.extend(between.chain([left]));
-        (host.committed, host.attempt) = (Some(target), None);
+        (host.committed, host.attempt, host.is_rolling_back) = (Some(target), None, false);
         host.note_change(self.now_ms);
         for release in believed.into_iter().chain([left]) {
             self.releases[release.0].results[machine.0].cast_doubt();
@@ -215,6 +230,10 @@ impl ReferenceModel {
         if passed && !is_recovery && self.known_channel(head_version).yanked.contains(&release) {
             self.report(Some(RuleViolation::YankedCommit { machine, release }));
         }
+        let host = &self.machines[machine.0];
+        if passed && host.spec.has_steps && !host.was_tampered_with && host.migrated != Some(release) {
+            self.report(Some(RuleViolation::WrongStep { machine, release }));
+        }
         if works && !passed && is_recovery {
             // A person who has moved `current` back has rejected the release.
             return self.releases[release.0].results[machine.0].cast_doubt();
@@ -224,8 +243,13 @@ impl ReferenceModel {
         let host = &mut self.machines[machine.0];
         (host.attempt, host.attempted_ms) = (None, self.now_ms);
         if passed {
-            (host.committed, host.recovery) = (Some(release), None);
+            (host.committed, host.recovery, host.is_stranded) = (Some(release), None, false);
             host.note_change(self.now_ms);
+        } else {
+            host.strand_if_past_return(self.now_ms);
+            if host.is_stranded {
+                host.begin_outage(self.now_ms);
+            }
         }
     }
 
@@ -245,7 +269,8 @@ impl ReferenceModel {
         self.report(bar.map(|bar| RuleViolation::ForbiddenRemoval(machine, bar)));
         let host = &mut self.machines[machine.0];
         (host.current, host.committed, host.attempt, host.holds) = (None, None, None, MachineHolds::default());
-        host.attempted_ms = self.now_ms;
+        (host.attempted_ms, host.min_release, host.is_stranded) = (self.now_ms, None, false);
+        host.end_outage(self.now_ms);
         host.note_change(self.now_ms);
         for release in &mut self.releases {
             release.results[machine.0].forget();
@@ -263,11 +288,17 @@ impl ReferenceModel {
     /// Checks and adopts the end of a probation without a verdict: the release is yanked, and there is no other.
     pub(in crate::model) fn abandoned(&mut self, machine: MachineId, from: ReleaseNumber, head_version: u64) {
         let host = &self.machines[machine.0];
-        let is_alone = host.committed.is_none() || host.recovery.is_some();
+        let is_alone = host.committed.is_none() || host.recovery.is_some() || host.is_past_return();
         if !is_alone || !self.known_channel(head_version).yanked.contains(&from) {
             self.report(Some(RuleViolation::NeedlessRevert { machine, from }));
         }
+        let works = self.release(from).spec.health.works_on(machine);
         let host = &mut self.machines[machine.0];
+        host.strand_if_past_return(self.now_ms);
+        // The machine checks the release that stays.
+        if !works {
+            host.begin_outage(self.now_ms);
+        }
         (host.committed, host.attempt, host.recovery) = (None, None, None);
         host.note_change(self.now_ms);
     }

@@ -1,0 +1,153 @@
+//! Monitors the running release between two install attempts, and returns the machine to service once it is healthy.
+//!
+//! The monitor only reports. A release that has passed its probation is not rolled back: a later fault is often
+//! elsewhere, such as in a database, and would roll back the whole fleet at once.
+
+use updraft_protocol::outcome::{HealthFault, truncate_message};
+
+use super::health::{HealthStatus, HealthTracker, WATCHDOG_MS};
+use super::{ProgramState, Subscription};
+use crate::io::{
+    CheckResult, EventKind, HookContext, InstallEffect, InstalledRelease, ReleaseStep, StartMethod, StepFailure,
+};
+
+/// The checks of one release that runs.
+#[derive(Debug)]
+pub(super) struct HealthMonitor {
+    /// The id that the installer repeats in its responses.
+    transaction: String,
+    release: InstalledRelease,
+    health: HealthTracker,
+    /// Time at which the step `after-healthy` was requested, while it runs.
+    step_since_ms: Option<u64>,
+}
+
+impl Subscription {
+    /// The fault of the running release, if it is unhealthy.
+    pub fn health_fault(&self) -> Option<&HealthFault> {
+        self.fault.as_ref()
+    }
+
+    /// Begins to monitor the running release. `health` continues the checks of its probation.
+    pub(super) fn begin_monitor(&mut self, health: Option<HealthTracker>, is_own_start: bool, now_ms: u64) {
+        // A node that runs needs no check of itself.
+        let policy = self.settings.health.clone().filter(|_| self.settings.starter() != Some(&StartMethod::Node));
+        let Some((release, policy)) = self.running().cloned().zip(policy) else {
+            self.is_out_of_service = false;
+            return;
+        };
+        let mut health = health.unwrap_or_else(|| HealthTracker::new(policy, is_own_start, now_ms));
+        if let Some(fault) = &self.fault {
+            health.status = HealthStatus::Unhealthy(fault.reason.clone());
+        }
+        let transaction = format!("monitor-{}-{now_ms}", release.release_dir);
+        self.monitor = Some(HealthMonitor { transaction, release, health, step_since_ms: None });
+        self.apply_health(now_ms);
+    }
+
+    /// Requests the check that is due.
+    pub(super) fn poll_monitor(&mut self, now_ms: u64) {
+        if self.is_busy() || self.program == ProgramState::Stopped {
+            self.monitor = None;
+            return;
+        }
+        if self.monitor.as_ref().map(|monitor| &monitor.release) != self.running() {
+            self.monitor = None;
+            self.begin_monitor(None, false, now_ms);
+        }
+        let step_timeout_ms = self.settings.steps.as_ref().map_or(0, |steps| steps.timeout_ms) + WATCHDOG_MS;
+        let Some(HealthMonitor { transaction, release, health, step_since_ms }) = &mut self.monitor else { return };
+        let before = health.status.clone();
+        health.advance(now_ms);
+        if let Some(since_ms) = *step_since_ms {
+            if now_ms.saturating_sub(since_ms) >= step_timeout_ms {
+                let transaction = transaction.clone();
+                self.after_healthy_ended(&transaction, Err(StepFailure::timed_out()), String::new());
+            }
+            return;
+        }
+        let is_settled = match health.status {
+            HealthStatus::Starting => false,
+            HealthStatus::Healthy => health.failures == 0,
+            HealthStatus::Unhealthy(_) => health.successes == 0,
+        };
+        let interval_ms = if is_settled { health.policy.monitor_interval_ms } else { health.policy.interval_ms };
+        let has_changed = health.status != before;
+        if let Some(request) = health.next_check(interval_ms, None, now_ms) {
+            let (transaction, settings) = (transaction.clone(), Box::new(self.settings.clone()));
+            let context = HookContext::of(&self.spec.product, release, self.previous.as_ref());
+            self.install(InstallEffect::Check { transaction, request, settings, context, is_first: false });
+        }
+        if has_changed {
+            self.apply_health(now_ms);
+        }
+    }
+
+    fn monitor_of(&mut self, transaction: &str) -> Option<&mut HealthMonitor> {
+        self.monitor.as_mut().filter(|monitor| monitor.transaction == transaction)
+    }
+
+    pub(super) fn monitor_checked(&mut self, transaction: &str, number: u32, result: CheckResult, now_ms: u64) {
+        if self.monitor_of(transaction).is_some_and(|monitor| monitor.health.record(number, result)) {
+            self.apply_health(now_ms);
+        }
+    }
+
+    /// Acts on the monitor's verdict.
+    fn apply_health(&mut self, now_ms: u64) {
+        let Some(HealthMonitor { transaction, release, health, step_since_ms }) = &mut self.monitor else { return };
+        match health.status.clone() {
+            HealthStatus::Starting => {}
+            HealthStatus::Unhealthy(reason) => {
+                let output = health.last_failure.output.clone();
+                self.set_unhealthy(&reason, output);
+            }
+            HealthStatus::Healthy if self.is_out_of_service && self.settings.steps.is_some() => {
+                *step_since_ms = Some(now_ms);
+                let (transaction, release) = (transaction.clone(), release.clone());
+                let context = HookContext::of(&self.spec.product, &release, self.previous.as_ref());
+                self.run_step(transaction, ReleaseStep::AfterHealthy, &release, context);
+            }
+            HealthStatus::Healthy => self.set_healthy(),
+        }
+    }
+
+    pub(super) fn after_healthy_ended(&mut self, transaction: &str, result: Result<(), StepFailure>, output: String) {
+        if self.monitor_of(transaction).and_then(|monitor| monitor.step_since_ms.take()).is_none() {
+            return;
+        }
+        match result {
+            Ok(()) => self.set_healthy(),
+            // The next check that succeeds runs the step again.
+            Err(failure) => self.set_unhealthy(&failure.of_step(ReleaseStep::AfterHealthy).reason, output),
+        }
+    }
+
+    /// Records a fault of the running release. The first one stands, so that a lasting fault is reported once.
+    pub(super) fn set_unhealthy(&mut self, reason: &str, output: String) {
+        let Some(version) = self.running().filter(|_| self.fault.is_none()).map(|running| running.version.clone())
+        else {
+            return;
+        };
+        // The target of a rollback has not worked since the release that was left.
+        let left = self.last.as_ref().filter(|last| self.is_out_of_service && last.version != version);
+        let text = match left {
+            Some(left) => format!("rolled back from {}, and {version} does not work either: {reason}", left.version),
+            None => format!("{version} is unhealthy: {reason}"),
+        };
+        self.emit(EventKind::Unhealthy, version.clone(), format!("{} {text}", self.spec.product));
+        if !output.trim().is_empty() {
+            self.emit(EventKind::CommandOutput, version.clone(), format!("{version} said: {}", output.trim()));
+        }
+        self.fault = Some(HealthFault { reason: truncate_message(&text), output: output.into(), since: None });
+        self.amend_journal(|_| {});
+    }
+
+    fn set_healthy(&mut self) {
+        self.is_out_of_service = false;
+        if let Some((_, version)) = self.fault.take().zip(self.running().map(|running| running.version.clone())) {
+            self.emit(EventKind::Healthy, version.clone(), format!("{} {version} is healthy again", self.spec.product));
+        }
+        self.amend_journal(|_| {});
+    }
+}
