@@ -283,3 +283,53 @@ fn a_release_that_fails_is_tried_and_rolled_back_in_turns() {
     assert!(fleet.run(9 * TURN_MS, 1, are_back), "{:#?}", fleet.network.events(0));
     assert_eq!(fleet.installed("1.0.0"), [1, 2, 3, 4]);
 }
+
+#[test]
+fn a_turn_that_was_taken_without_a_check_does_not_cover_the_next_release() {
+    let mut fleet = RollingFleet::of_web(1, 1, 2);
+    fleet.publish("1.1.0");
+    let other = 3 - fleet.run_until_one_installs();
+    let install = OperatorCommand::Install { product: product(), version: None, skip_rollout: true, request_id: 0 };
+    fleet.network.try_command(other, install).expect("it is offered");
+    assert!(fleet.run(TURN_MS, 2, |network| installing(network, 2).len() == 2));
+    fleet.publish("1.2.0");
+    let starts = |network: &VirtualNetwork, machine| {
+        network.is_installing(machine) && network.version_on_disk(machine).is_some_and(|version| version.minor == 2)
+    };
+    assert!(fleet.network.run_until(5 * TURN_MS, |network| {
+        assert!(!(starts(network, 1) && starts(network, 2)));
+        network.has_installed(1, "1.2.0") && network.has_installed(2, "1.2.0")
+    }));
+}
+
+#[test]
+fn a_machine_that_is_down_or_unhealthy_keeps_the_other_one_running_until_an_operator_says_so() {
+    for is_down in [true, false] {
+        let mut fleet = RollingFleet::of_web(1, 1, 2);
+        if is_down {
+            fleet.network.power_off(2);
+        } else {
+            let hold = OperatorCommand::Hold { product: product(), version: None, reason: "a test".to_owned() };
+            fleet.network.try_command(2, hold).expect("it has the product");
+            fleet.network.set_broken(2, true);
+        }
+        fleet.run(2 * TURN_MS, 0, |_| false);
+        fleet.publish("1.1.0");
+        fleet.run(2 * TURN_MS, 0, |_| false);
+        let end_turn = OperatorCommand::EndTurn(fleet.network.id(2).clone());
+        fleet.network.try_command(0, end_turn).expect("it is unavailable");
+        assert!(fleet.run(TURN_MS, 1, |network| network.has_installed(1, "1.1.0")), "{is_down}");
+    }
+}
+
+#[test]
+fn an_unhealthy_machine_installs_although_the_other_one_is_down_and_keeps_its_output_to_itself() {
+    let mut fleet = RollingFleet::of_web(1, 1, 2);
+    fleet.network.power_off(2);
+    fleet.network.set_broken(1, true);
+    fleet.run(2 * TURN_MS, 0, |_| false);
+    let fault = fleet.network.engine(0).fleet()[fleet.network.id(1)].products[0].1.unhealthy.clone();
+    assert!(fault.is_some_and(|fault| fault.output.is_empty()));
+    fleet.publish("1.1.0");
+    assert!(fleet.run(TURN_MS, 1, |network| network.has_installed(1, "1.1.0")));
+}

@@ -84,7 +84,7 @@ pub enum InstallEffect {
         /// Names of the directories below `releases/` that stay.
         keep: Vec<String>,
     },
-    /// Stop the product, and leave its files in place.
+    /// Stop the product, and leave its files in place. Updraft itself makes way for the program of its launcher.
     Stop { activation: Option<Activation> },
     /// Stop the product and remove it, except for files that were written into its directory.
     Remove { activation: Option<Activation> },

@@ -455,3 +455,14 @@ fn settings_in_a_directory_that_its_own_owner_may_not_write_in_are_shared() {
     let conf = fs::metadata(bed.root().join("releases/1-a/conf")).expect("there");
     assert_eq!(conf.permissions().mode() & 0o777, 0o555);
 }
+
+#[test]
+fn a_deleted_link_to_shared_data_is_damage_that_the_next_switch_repairs() {
+    let bed = Bed::new(&["data/"]);
+    bed.install("1-a", &FILES);
+    bed.write("current/data/app.db", "rows");
+    fs::remove_file(bed.root().join("current/data")).expect("a link");
+    assert!(bed.damage("1-a").is_some());
+    bed.directory.switch("1-a").expect("it is there");
+    assert_eq!((bed.damage("1-a"), bed.read("current/data/app.db").as_deref()), (None, Some("rows")));
+}

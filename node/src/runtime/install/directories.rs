@@ -328,8 +328,9 @@ impl InstallWorker {
             }
             InstallEffect::Stop { activation } => {
                 let _drained = self.step_lock.blocking_lock();
-                let stop = |activation| self.tasks.block_on(installer::stop(Path::new(&self.directory), activation));
-                self.respond(InstallResponse::Stopped { result: activation.as_ref().map_or(Ok(()), stop) });
+                self.respond(InstallResponse::Stopped {
+                    result: activation.map_or(Ok(()), |activation| self.stop(&activation)),
+                });
             }
             InstallEffect::Inspect { release_dir, settings } => {
                 let mut found = self.install_dir.inspect(&release_dir, false);

@@ -52,7 +52,7 @@ impl StoredState {
             }
             install.quarantine.extend(quarantine.clone());
         }
-        install.journal = Some(line.clone());
+        install.journal = Some(JournalEntry { outcome: None, ..line.clone() });
     }
 
     /// Saves a change of a directory's holds.

@@ -54,6 +54,7 @@ struct PlannedMachine {
     assignment: Assignment,
     turn_denial: Option<&'static str>,
     is_from_other_channel: bool,
+    package_version: Option<Version>,
 }
 
 impl PlannedMachine {
@@ -70,6 +71,7 @@ impl PlannedMachine {
             assignment: Assignment::Followed,
             turn_denial: None,
             is_from_other_channel: false,
+            package_version: None,
         }
     }
 
@@ -108,6 +110,7 @@ impl PlannedMachine {
             installed: self.installed.as_ref().map(|installed| &installed.version),
             rollback_target: self.installed.as_ref(),
             is_from_other_channel: self.is_from_other_channel,
+            package_version: self.package_version.as_ref(),
             situation,
             assignment: &self.assignment,
             request: self.request.as_ref(),
@@ -288,4 +291,14 @@ fn a_removal_waits_like_an_update() {
     ] {
         assert_eq!((machine.plan().verdict, machine.reported_gate()), (PlanVerdict::Blocked, Some(gate)));
     }
+}
+
+#[test]
+fn only_a_rollback_of_the_channel_takes_updraft_below_its_package() {
+    let mut machine = PlannedMachine::new(None, vec![good("1.1.0")]);
+    machine.package_version = Some(version("1.2.0"));
+    let plan = machine.plan();
+    assert_eq!((plan.blocked_by().map(|gate| gate.name), &plan.action), (Some(GateName::Version), &None));
+    machine.policy.offers[0].allows_downgrade = true;
+    machine.assert_installs(InstallCause::FirstInstall, "1.1.0");
 }

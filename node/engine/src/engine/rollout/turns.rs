@@ -55,6 +55,9 @@ pub(crate) struct TurnState {
     own: OwnTurn,
     /// Whether this machine has sent a turn message to the seed and awaits the response.
     is_pending: bool,
+    /// Whether the turn was requested for an install that had begun. The seed grants that without a check, so the turn
+    /// covers no further install.
+    is_unchecked: bool,
     retry_at_ms: u64,
     /// On a seed: the machines that may install now.
     pub(crate) granted: BTreeMap<PeerId, TurnRecord>,
@@ -99,7 +102,7 @@ impl Engine {
     pub(crate) fn own_turn(&self, now: Now) -> Result<(), String> {
         let is_late = || now.mono_ms >= self.turns.retry_at_ms + SEEK_DELAY_MS && self.turn_seed().is_none();
         match &self.turns.own {
-            OwnTurn::Granted => Ok(()),
+            OwnTurn::Granted if !self.turns.is_unchecked => Ok(()),
             _ if is_late() => Err("this machine installs in turn with others, and no seed is connected".to_owned()),
             OwnTurn::NotGranted(reason) if !reason.is_empty() => Err(reason.clone()),
             _ => Err("this machine has requested its turn from the seed".to_owned()),
@@ -117,7 +120,9 @@ impl Engine {
             let (version, has_begun) = subscription.needs_turn()?;
             Some((has_begun, &subscription.spec, version))
         });
+        let release = ControlMessage::Turn { granted: false, reason: String::new() };
         match (needs.max_by_key(|(has_begun, ..)| *has_begun), &self.turns.own) {
+            (Some((false, ..)), OwnTurn::Granted | OwnTurn::Unknown) if self.turns.is_unchecked => Some(release),
             (Some(_), OwnTurn::Granted) | (None, OwnTurn::NotGranted(_)) => None,
             (Some(_), OwnTurn::NotGranted(_)) if now.mono_ms < self.turns.retry_at_ms => None,
             (Some((has_begun, spec, version)), _) => {
@@ -125,7 +130,7 @@ impl Engine {
                 Some(ControlMessage::AskTurn { product, channel, version: version.clone(), has_begun })
             }
             (None, OwnTurn::Initial) if !self.turns.has_groups => None,
-            (None, _) => Some(ControlMessage::Turn { granted: false, reason: String::new() }),
+            (None, _) => Some(release),
         }
     }
 
@@ -141,6 +146,7 @@ impl Engine {
         }
         let Some(seed) = self.turn_seed() else { return };
         self.turns.is_pending = true;
+        self.turns.is_unchecked |= matches!(message, ControlMessage::AskTurn { has_begun: true, .. });
         if self.config.is_seed {
             self.on_turn(&seed, message, now);
         } else {
@@ -168,6 +174,7 @@ impl Engine {
             self.turns.own = OwnTurn::Granted;
             return self.reconcile(now);
         }
+        self.turns.is_unchecked = false;
         if !reason.is_empty() {
             self.turns.retry_at_ms = now.mono_ms + self.rng.random_range(RETRY_DELAY_MS.0..=RETRY_DELAY_MS.1);
         }

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use semver::Version;
 use updraft_protocol::names::{Channel, Platform};
 use updraft_protocol::node_status::{ClosedGate, NodeStatus, ProductRecord, parse_label};
-use updraft_protocol::outcome::{InstallOutcome, InstallReport, InstallResult};
+use updraft_protocol::outcome::{FailureOutput, HealthFault, InstallOutcome, InstallReport, InstallResult};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::release::Release;
 use updraft_protocol::rollout::{AdvanceMode, ChannelPause};
@@ -94,6 +94,16 @@ impl TestFleet {
         });
         record.runs = if outcome == InstallOutcome::Installed { Some(v(minor)) } else { record.runs.take() };
         self.send(machine);
+    }
+
+    fn edit(&mut self, machine: usize, change: impl FnOnce(&mut ProductRecord)) {
+        change(self.machines[machine].0.products.entry(app()).or_default());
+        self.send(machine);
+    }
+
+    fn break_service(&mut self, machine: usize) {
+        let fault = HealthFault { reason: "status 500".to_owned(), output: FailureOutput::default(), since: None };
+        self.edit(machine, |record| record.unhealthy = Some(fault.into()));
     }
 
     fn count(&self) -> (ChannelCount, Vec<Vec<(bool, u16)>>) {
@@ -428,4 +438,32 @@ proptest! {
         let failures = honest.iter().filter(|works| !**works).count();
         prop_assert_eq!(fleet.condition() == OfferCondition::Halted, failures >= 4);
     }
+}
+
+#[test]
+fn an_unhealthy_machine_counts_against_a_rollout_only_while_that_is_under_way() {
+    for (stages, installed, expected) in [
+        (PLAN, 1, OfferCondition::Halted),
+        ("100@now", 1, OfferCondition::Halted),
+        ("100@now", 2, OfferCondition::Good),
+    ] {
+        let mut fleet = TestFleet::new(1, 1);
+        fleet.policy.halt.iter_mut().for_each(|halt| halt.min_reports = 1);
+        fleet.publish(1, stages);
+        (0..installed).for_each(|machine| fleet.report(machine, 1, InstallOutcome::Installed));
+        fleet.wait(60);
+        fleet.break_service(0);
+        assert_eq!(fleet.condition(), expected, "{stages} {installed}");
+    }
+}
+
+#[test]
+fn one_machine_that_cannot_roll_back_halts_an_irreversible_release() {
+    let mut fleet = TestFleet::new(0, 30);
+    fleet.publish(1, "100@now");
+    (1..20).for_each(|machine| fleet.report(machine, 1, InstallOutcome::Installed));
+    fleet.report(0, 1, InstallOutcome::Failed);
+    assert_eq!(fleet.condition(), OfferCondition::Good);
+    fleet.edit(0, |record| (record.runs, record.min_version) = (Some(v(1)), Some(v(1))));
+    assert_eq!(fleet.condition(), OfferCondition::Halted);
 }

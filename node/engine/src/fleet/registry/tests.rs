@@ -269,3 +269,24 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_failing_fleet_cannot_fill_the_memory_with_output() {
+    let mut registry = NodeRegistry::default();
+    let result = |minor| InstallResult {
+        output: "trace".to_owned().into(),
+        ..InstallResult::new(Version::new(1, minor, 0), 1, true)
+    };
+    let record = ProductRecord { results: (0..12).map(result).collect(), ..ProductRecord::default() };
+    let status = NodeStatus { products: [(app(), record)].into(), ..NodeStatus::default() };
+    for number in 0..2_000 {
+        registry.mark_seen(&peer(number), at(0));
+        registry.apply_status(&peer(number), status.clone(), |_| None, at(0));
+    }
+    let outputs = |node: &NodeRecord| node.products[0].1.clone().outputs().count();
+    assert_eq!(outputs(&registry.nodes()[&peer(1_999)]), MAX_OUTPUTS_PER_MACHINE);
+    assert_eq!(
+        registry.nodes().values().map(outputs).sum::<usize>(),
+        MAX_OUTPUTS_PER_MACHINE * MAX_MACHINES_WITH_OUTPUT
+    );
+}

@@ -10,6 +10,7 @@ enum InstallerAction {
     Step(ReleaseStep, u64),
     Switch(u64),
     Start(u64),
+    Stop,
 }
 
 use InstallerAction::{Start, Step, Switch};
@@ -110,6 +111,10 @@ impl SteppedService {
                 let result = CheckResult { failure, output, ..CheckResult::default() };
                 Some(InstallResponse::Checked { transaction, number: request.number, result })
             }
+            InstallEffect::Stop { .. } => {
+                self.actions.push(InstallerAction::Stop);
+                Some(InstallResponse::Stopped { result: Ok(()) })
+            }
             _ => None,
         }
     }
@@ -196,6 +201,15 @@ fn a_later_release_rolls_back_as_far_as_the_irreversible_one() {
     service
         .install(&Arc::new(Release { irreversible_since: Some(Version::new(1, 1, 0)), ..Release::clone(&release(2)) }));
     assert_eq!(service.shown(), (Some(1), InstallState::Committed));
+}
+
+#[test]
+fn a_first_updraft_that_fails_makes_way_for_the_package() {
+    let mut service = SteppedService::new();
+    service.subscription.installed = None;
+    service.subscription.settings.activation = Some(Activation { starter: StartMethod::Node, timeout_ms: 5_000 });
+    service.failing = vec![Start(1)];
+    assert_eq!(service.install(&release(1)).last(), Some(&InstallerAction::Stop));
 }
 
 #[test]

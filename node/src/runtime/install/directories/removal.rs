@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::{InstallWorker, InstallWorkers};
-use crate::config::SubscriptionConfig;
+use crate::config::{INSTALL_DIR_ENV, SubscriptionConfig};
 use crate::engine::io::{Activation, StartMethod};
 use crate::installer;
 use crate::platform::service;
@@ -18,6 +18,17 @@ impl InstallWorkers {
 }
 
 impl InstallWorker {
+    /// Stops a product. If that is this very node and it has a launcher, the launcher's own program takes its place.
+    pub(super) fn stop(&self, activation: &Activation) -> Result<(), String> {
+        let root = Path::new(&self.directory);
+        let is_itself = activation.starter == StartMethod::Node && installer::started_this_process(root, activation);
+        if is_itself && std::env::var_os(INSTALL_DIR_ENV).is_some() {
+            self.install_dir.remove_current().map_err(|error| error.to_string())?;
+            self.replaced.cancel();
+        }
+        self.tasks.block_on(installer::stop(root, activation))
+    }
+
     /// Stops a product and removes its files and database records. Returns the paths of the files that remain.
     pub(super) fn remove(&self, activation: Option<&Activation>) -> Result<Vec<String>, String> {
         let (root, state) = (Path::new(&self.directory), &self.storage.state);

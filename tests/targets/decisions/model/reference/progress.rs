@@ -216,9 +216,11 @@ impl ReferenceModel {
         let steps = &self.releases[..release.min_from().map_or(0, |_| release.number.0)];
         let may_have_failed = results.may_have_failed || steps.iter().any(|step| step.on(host).has_ever_failed);
         // An outage counts as a failure for certain until the release is good, unless an operator has resumed it.
+        // The first release needs more failures.
         let is_failing = host.reported_outage(self.now_ms) == Some(release.number)
             && !offer.has_worked()
-            && release.forgiven_ms.is_none();
+            && release.forgiven_ms.is_none()
+            && release.number.0 > 0;
         let may_be_unhealthy = host.may_be_unhealthy_with(release.number);
         let may_have_failed = may_have_failed || may_be_unhealthy;
         let reported = match results.reported() {
