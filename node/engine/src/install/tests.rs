@@ -200,6 +200,9 @@ impl World {
                     // The monitor has tests of its own.
                     self.open.extend(self.subscription.is_busy().then_some(Open::Check(transaction, request.number)));
                 }
+                Effect::Install { effect: InstallEffect::Stop { .. }, .. } => {
+                    self.subscription.on_response(crate::io::InstallResponse::Stopped { result: Ok(()) }, self.now_ms);
+                }
                 Effect::Event(event) => self.ends.push(event.kind),
                 _ => {}
             }
