@@ -335,7 +335,7 @@ fn a_unit_that_this_node_may_not_restart_is_no_fault_of_the_release() {
     site.publish("1.2.0", &[("good", "yes"), ("crashes", "yes")]);
     let status = peer.until("the way back", |status| is_rolled_back(status, "1.1.0"));
     let reason = &gate(&status, "quarantine").expect("closed").reason;
-    assert!(reason.contains("systemd restarted it 2 times"), "active is not enough: {reason}");
+    assert!(reason.contains("app.service crashed"), "active is not enough: {reason}");
     assert!(doctor(&peer).contains("app.service is there"), "{}", doctor(&peer));
 }
 

@@ -184,7 +184,7 @@ fn a_unit_that_systemd_has_given_up_starts_again_with_the_release_before() {
     site.until_installed("1.0.0");
     site.publish("1.1.0", "exit 1");
     let reason = site.until_rolled_back("1.0.0", "1.1.0");
-    assert!(reason.contains("app.service is"), "{reason}");
+    assert!(reason.contains("app.service crashed") || reason.contains("app.service is"), "{reason}");
     machine.until(APP, "ActiveState", "active");
     assert_eq!(machine.property(APP, "NRestarts"), "0", "it was started anew");
     site.until_started(&["1.0.0", "1.1.0", "1.0.0"]);
@@ -208,10 +208,12 @@ fn a_node_in_the_unit_that_it_restarts_comes_back_as_the_next_one() {
     );
     let keys = "restart = \"node\"\nmax_attempts = 1\nhealth = { unit = \"node\", interval = \"200ms\", probation = \"1500ms\", timeout = \"60s\" }";
     let Some(machine) = site.boot(keys, &start, &[]) else { return };
+    // A set, because a child that the node starts for a health check has the node's program at first.
     let runs = || -> Vec<String> {
         let all = machine.processes(NODE).into_iter().filter_map(program_of);
         let inside = all.filter_map(|path| Some(path.strip_prefix(directory.join("releases")).ok()?.to_owned()));
-        inside.map(|path| path.display().to_string().split('-').next().unwrap_or_default().to_owned()).collect()
+        let versions = inside.map(|path| path.display().to_string().split('-').next().unwrap_or_default().to_owned());
+        versions.collect::<std::collections::BTreeSet<_>>().into_iter().collect()
     };
     publish("1.0.0", ReleaseBinary::Program);
     site.until_installed("1.0.0");

@@ -17,6 +17,7 @@ const AFTER_INSTALL: &str = include_str!("../../../../node/packaging/after-insta
 const SEED: (&str, &str) = ("updraft-seed.service", include_str!("../../../../node/packaging/updraft-seed.service"));
 const PEER: (&str, &str) = ("updraft-peer.service", include_str!("../../../../node/packaging/updraft-peer.service"));
 const APP: (&str, &str) = ("updraft-app@.service", include_str!("../../../../node/packaging/updraft-app@.service"));
+const USER: (&str, &str) = ("updraft-user@.service", include_str!("../../../../node/packaging/updraft-user@.service"));
 /// Settings with which a node takes no port that the test machine shares with others.
 const OWN_PORTS: &str = "listen = [\"/ip4/127.0.0.1/tcp/0\"]\nhttp = \"off\"\n";
 
@@ -50,7 +51,8 @@ impl PackageFixture {
         // The machine has the host's programs, and a directory for its own.
         let here = |text: &str| text.replace("/usr/bin/updraft", "/usr/local/bin/updraft");
         let drop_in = format!("{unit}.d/changes.conf");
-        let units = [(unit, here(text)), (APP.0, here(APP.1)), (drop_in.as_str(), here(changes))];
+        let units =
+            [(unit, here(text)), (APP.0, here(APP.1)), (USER.0, here(USER.1)), (drop_in.as_str(), here(changes))];
         let machine = match SystemdMachine::boot(scratch.path(), &units) {
             Ok(machine) => machine,
             Err(reason) => {
