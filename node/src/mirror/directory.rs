@@ -1,6 +1,8 @@
 //! A mirror in a directory: of a web server, on a USB stick, or on a shared disk.
+//!
+//! Others may have written there, and root often runs the command. So no link below the directory is followed.
 
-use std::fs::{self, TryLockError};
+use std::fs::{File, TryLockError};
 use std::io::{self, Write as _};
 use std::path::{Component, Path, PathBuf};
 
@@ -10,24 +12,26 @@ use tokio_util::io::ReaderStream;
 use updraft_protocol::digest::{Digest, Hasher};
 
 use super::{ByteStream, MirrorSource, MirrorTarget};
-use crate::common::atomic::{make_dirs, parent_of, persist, remove_leftovers, with_temp_name};
+use crate::common::atomic::{remove_leftovers, with_temp_name};
 use crate::common::bounded;
 use crate::platform::access;
-use crate::platform::dir::Dir;
-use crate::platform::file::{FileStat, create_new, set_mode};
+use crate::platform::dir::{Dir, is_path_escape};
+use crate::platform::file::{FileKind, FileStat, create_new, set_mode};
 
 /// Number of bytes written between two syncs of a file. Without syncs, the page cache would accept at once what a USB
 /// stick needs minutes to write, and the progress display would be wrong.
 const SYNC_BYTES: u64 = 32 * 1024 * 1024;
 /// Size of one read from a file, in bytes.
 const CHUNK_BYTES: usize = 256 * 1024;
+/// Maximum depth of the directories that are listed. Bounds the recursion; no path of a mirror is that deep.
+const MAX_DEPTH: usize = 16;
 
 /// A mirror directory. Only one command writes to it at a time. Its methods block on the disk.
 #[derive(Debug)]
 pub(crate) struct MirrorDirectory {
     root: PathBuf,
     /// The open mirror directory, which holds a file lock if the system supports that.
-    lock: Dir,
+    dir: Dir,
 }
 
 /// Adds the action, the path and advice to an I/O error.
@@ -36,18 +40,23 @@ fn explain(action: &str, path: &Path, error: &io::Error) -> io::Error {
 }
 
 /// Lists all files below `directory`, whose path in the mirror is `path`.
-fn walk(directory: &Path, path: &str, found: &mut Vec<(String, u64)>) -> io::Result<()> {
-    for entry in fs::read_dir(directory)? {
-        let entry = entry?;
-        let Ok(name) = entry.file_name().into_string() else { continue };
-        let (path, kind) = (format!("{path}/{name}"), entry.file_type()?);
-        if kind.is_dir() {
-            walk(&entry.path(), &path, found)?;
-        } else if kind.is_file() {
-            found.push((path, entry.metadata()?.len()));
+fn walk(directory: &Dir, path: &str, found: &mut Vec<(String, u64)>) -> io::Result<()> {
+    for entry in directory.entries()? {
+        let (name, kind) = entry?;
+        let Ok(text) = str::from_utf8(&name) else { continue };
+        let path = format!("{path}/{text}");
+        match kind {
+            FileKind::Directory if parents(&path).count() < MAX_DEPTH => walk(&directory.dir(&name)?, &path, found)?,
+            FileKind::File => found.push((path, directory.stat(&name)?.size)),
+            _ => {}
         }
     }
     Ok(())
+}
+
+/// The directories that lead to `path`, the outermost first.
+fn parents(path: &str) -> impl DoubleEndedIterator<Item = &[u8]> {
+    path.match_indices('/').map(|(end, _)| &path.as_bytes()[..end])
 }
 
 async fn digest(mut content: ByteStream) -> io::Result<Digest> {
@@ -62,25 +71,40 @@ impl MirrorDirectory {
     /// Opens and locks an existing mirror directory. A missing directory is not created: a copy meant for an unmounted
     /// USB stick would fill another disk.
     pub(crate) fn open(root: &Path) -> io::Result<Self> {
-        let lock = Dir::open(root).map_err(|error| explain("use", root, &error))?;
-        if matches!(lock.file().try_lock(), Err(TryLockError::WouldBlock)) {
+        let dir = Dir::open(root).map_err(|error| explain("use", root, &error))?;
+        if matches!(dir.file().try_lock(), Err(TryLockError::WouldBlock)) {
             return Err(io::Error::other(format!("another `updraft mirror` writes in {}", root.display())));
         }
         remove_leftovers(root).map_err(|error| explain("write in", root, &error))?;
-        Ok(Self { root: root.to_owned(), lock })
+        Ok(Self { root: root.to_owned(), dir })
     }
 
-    /// Converts a path in the mirror to a path on the disk. Refuses path traversal, because the path holds names from
-    /// metadata. Also fails if the directory is no longer mounted.
-    fn resolve(&self, path: &str) -> io::Result<PathBuf> {
+    /// Refuses path traversal, because the path holds names from metadata. Also fails if the directory is no longer
+    /// mounted.
+    fn check(&self, path: &str) -> io::Result<()> {
         let now = Dir::open(&self.root).and_then(|root| FileStat::of(root.file()));
-        if now.map_err(|error| explain("use", &self.root, &error))?.id != FileStat::of(self.lock.file())?.id {
+        if now.map_err(|error| explain("use", &self.root, &error))?.id != FileStat::of(self.dir.file())?.id {
             return Err(io::Error::other(format!("{} is not mounted any more", self.root.display())));
         }
         if Path::new(path).components().all(|part| matches!(part, Component::Normal(_))) {
-            return Ok(self.root.join(path));
+            return Ok(());
         }
         Err(io::Error::other(format!("the repository has a file that no directory can have: {path}")))
+    }
+
+    /// Explains the failure of an action on a path in the mirror.
+    fn failed(&self, action: &str, path: &str, error: &io::Error) -> io::Error {
+        let path = self.root.join(path);
+        if is_path_escape(error) {
+            let advice = "its path has a link, a mount point or a file in place of a directory; remove that";
+            return io::Error::other(format!("cannot {action} {}: {advice}", path.display()));
+        }
+        explain(action, &path, error)
+    }
+
+    fn open_file(&self, path: &str) -> io::Result<File> {
+        let file = self.dir.read(path.as_bytes())?;
+        if file.metadata()?.is_file() { Ok(file) } else { Err(io::Error::other("it is not a file")) }
     }
 
     /// Compares the mirror's release files with those of `from`, and removes damaged files so that the next copy writes
@@ -92,7 +116,8 @@ impl MirrorDirectory {
                 // A file that the node does not have is obsolete, or not ours.
                 let Some(expected) = from.open(&path).await? else { continue };
                 let expected = digest(expected).await?;
-                let file = tokio::fs::File::open(self.resolve(&path)?).await?;
+                let file = self.open_file(&path).map_err(|error| self.failed("read", &path, &error))?;
+                let file = tokio::fs::File::from_std(file);
                 let actual = digest(ReaderStream::with_capacity(file, CHUNK_BYTES).boxed()).await;
                 if actual.ok() != Some(expected) {
                     self.remove(&path).await?;
@@ -103,8 +128,9 @@ impl MirrorDirectory {
         Ok(removed)
     }
 
-    async fn write(&self, path: &Path, length: u64, mut content: ByteStream) -> io::Result<()> {
-        let failed = |error: io::Error| explain("write", path, &error);
+    async fn write(&self, path: &str, length: u64, mut content: ByteStream) -> io::Result<()> {
+        self.check(path)?;
+        let failed = |error: io::Error| self.failed("write", path, &error);
         let (mut file, temp) = with_temp_name(&self.root, |name| create_new(name, 0o644)).map_err(failed)?;
         let (mut written, mut synced) = (0, 0);
         while let Some(part) = content.try_next().await? {
@@ -116,42 +142,55 @@ impl MirrorDirectory {
             }
         }
         if written != length {
-            return Err(io::Error::other(format!("{} has {length} bytes, and {written} came", path.display())));
+            return Err(io::Error::other(format!("{path} has {length} bytes, and {written} came")));
         }
         // A web server runs as another user, whatever the umask is here. Many sticks have no permissions, and refuse to
         // change them.
         let _ = set_mode(&file, 0o644);
         file.sync_all().map_err(failed)?;
         // Directories are created only now, so that an interrupted copy leaves no empty ones.
-        let parent = parent_of(path);
-        if !parent.is_dir() {
-            make_dirs(parent).or_else(|_| fs::create_dir_all(parent)).map_err(failed)?;
+        self.make_parents(path).map_err(failed)?;
+        let name = temp.file_name().unwrap_or_default().as_encoded_bytes();
+        self.dir.rename(name, &self.dir, path.as_bytes()).map_err(failed)?;
+        // The temporary name is gone, so skip its removal.
+        let _ = temp.keep();
+        self.dir.sync_parent(path.as_bytes()).map_err(failed)
+    }
+
+    fn make_parents(&self, path: &str) -> io::Result<()> {
+        for parent in parents(path) {
+            if self.dir.create_dir(parent, 0o755)? {
+                // As for files: whatever the umask, and only where the disk has permissions.
+                let _ = set_mode(self.dir.dir(parent)?.file(), 0o755);
+                self.dir.sync_parent(parent)?;
+            }
         }
-        persist(temp, path).map_err(failed)
+        Ok(())
     }
 }
 
 impl MirrorTarget for MirrorDirectory {
     fn put<'a>(&'a self, path: &'a str, length: u64, content: ByteStream) -> BoxFuture<'a, io::Result<()>> {
-        Box::pin(async move { self.write(&self.resolve(path)?, length, content).await })
+        Box::pin(self.write(path, length, content))
     }
 
     fn get<'a>(&'a self, path: &'a str, max_bytes: u64) -> BoxFuture<'a, io::Result<Option<Vec<u8>>>> {
         Box::pin(async move {
-            let path = self.resolve(path)?;
-            match bounded::read(&path, max_bytes) {
+            self.check(path)?;
+            match self.open_file(path).and_then(|file| bounded::read_open(file, max_bytes)) {
                 Ok(bytes) => Ok(Some(bytes)),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-                Err(error) => Err(explain("read", &path, &error)),
+                Err(error) => Err(self.failed("read", path, &error)),
             }
         })
     }
 
     fn list<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, io::Result<Vec<(String, u64)>>> {
         Box::pin(async move {
-            let (directory, mut found) = (self.resolve(prefix)?, Vec::new());
-            match walk(&directory, prefix, &mut found) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(explain("read", &directory, &error)),
+            self.check(prefix)?;
+            let mut found = Vec::new();
+            match self.dir.dir(prefix.as_bytes()).and_then(|directory| walk(&directory, prefix, &mut found)) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(self.failed("read", prefix, &error)),
                 _ => Ok(found),
             }
         })
@@ -159,14 +198,16 @@ impl MirrorTarget for MirrorDirectory {
 
     fn remove<'a>(&'a self, path: &'a str) -> BoxFuture<'a, io::Result<()>> {
         Box::pin(async move {
-            let path = self.resolve(path)?;
-            match fs::remove_file(&path) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(explain("remove", &path, &error)),
+            self.check(path)?;
+            match self.dir.remove(path.as_bytes()) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                    return Err(self.failed("remove", path, &error));
+                }
                 _ => {}
             }
-            for parent in path.ancestors().skip(1).take_while(|parent| *parent != self.root) {
+            for parent in parents(path).rev() {
                 // The directory is not empty.
-                if fs::remove_dir(parent).is_err() {
+                if self.dir.remove_dir(parent).is_err() {
                     break;
                 }
             }
@@ -177,6 +218,8 @@ impl MirrorTarget for MirrorDirectory {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use bytes::Bytes;
     use futures::stream;
 
@@ -245,5 +288,31 @@ mod tests {
         let error = copy.put("a", 1, content(&[b"1"])).await.expect_err("another directory");
         assert!(error.to_string().contains("not mounted"), "{error}");
         MirrorDirectory::open(&scratch.path().join("pulled out")).expect_err("it is in use");
+    }
+
+    #[tokio::test]
+    async fn no_link_is_followed_at_any_depth() {
+        let path = "targets/a/b";
+        for link in ["targets", "targets/a", path] {
+            let scratch = tempfile::tempdir().expect("a temporary directory");
+            let (stick, outside) = (scratch.path().join("stick"), scratch.path().join("outside"));
+            fs::create_dir(&stick).expect("writable");
+            let copy = MirrorDirectory::open(&stick).expect("opened");
+            copy.put(path, 6, content(&[b"secret"])).await.expect("written");
+            // The link appears while the command runs.
+            let moved = outside.join(link);
+            fs::create_dir_all(moved.parent().expect("it has one")).expect("writable");
+            fs::rename(stick.join(link), &moved).expect("moved");
+            crate::platform::file::symlink(&moved, stick.join(link)).expect("linked");
+
+            copy.get(path, 9).await.expect_err(link);
+            assert_eq!(copy.list("targets").await.unwrap_or_default(), [], "{link}");
+            // A link at the end of the path is replaced, or removed, itself.
+            assert_eq!(copy.put(path, 1, content(&[b"1"])).await.is_ok(), link == path);
+            assert_eq!(copy.put("targets/a/c/d", 1, content(&[b"1"])).await.is_ok(), link == path);
+            assert_eq!(copy.remove(path).await.is_ok(), link == path);
+            assert_eq!(fs::read(outside.join(path)).expect("it is still there"), b"secret", "{link}");
+            assert_eq!(fs::read_dir(outside.join("targets/a")).expect("readable").count(), 1, "{link}");
+        }
     }
 }
