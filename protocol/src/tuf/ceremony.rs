@@ -37,7 +37,7 @@ mod drafts;
 mod file;
 mod signatures;
 
-use drafts::{CeremonyDraft, DraftContent, add_affected_roles, check_not_locked_out, rank};
+use drafts::{CeremonyDraft, DraftContent, add_affected_roles, check_key_ids, check_not_locked_out, rank};
 
 pub use changes::CeremonyChange;
 pub use signatures::{FinishedCeremony, Quorum};
@@ -66,6 +66,9 @@ pub enum CeremonyError {
         /// The key id that the signature claims.
         keyid: KeyId,
     },
+    /// A draft lists a key under an id that is not its hash.
+    #[error("the ceremony file was altered: {role} lists the key {actual} under the id {}", .listed.as_str().escape_debug())]
+    FalseKeyId { role: RoleName, listed: KeyId, actual: KeyId },
     #[error("these are files of different ceremonies: they do not sign the same bytes")]
     Different,
     /// The change would leave a role that nobody could sign.
@@ -193,6 +196,7 @@ impl Ceremony {
         ceremony.drafts = parsed;
         for draft in &ceremony.drafts {
             ceremony.check_version(draft)?;
+            check_key_ids(draft)?;
             check_not_locked_out(draft)?;
             ceremony.check_signatures(draft)?;
         }

@@ -101,6 +101,21 @@ pub(super) fn add_affected_roles(
     roles.extend(affected);
 }
 
+/// Checks that the id of every key is its hash (TUF 4.2). Clients treat ids as mere names, but key holders recognise a
+/// colleague's key by its id.
+pub(super) fn check_key_ids(draft: &CeremonyDraft) -> Result<(), CeremonyError> {
+    let keys = match &draft.content {
+        DraftContent::Root(root) => Some(&root.keys),
+        DraftContent::Targets(targets) => targets.delegations.as_ref().map(|delegations| &delegations.keys),
+    };
+    match keys.into_iter().flatten().find(|(listed, key)| **listed != key.id()) {
+        Some((listed, key)) => {
+            Err(CeremonyError::FalseKeyId { role: draft.role.clone(), listed: listed.clone(), actual: key.id() })
+        }
+        None => Ok(()),
+    }
+}
+
 /// Checks that the usable keys of every role can reach its threshold. Otherwise the role could never be signed again.
 pub(super) fn check_not_locked_out(draft: &CeremonyDraft) -> Result<(), CeremonyError> {
     let check = |role: RoleName, signers: &RoleSigners| {

@@ -103,6 +103,22 @@ fn two_of_three_holders_sign_copies_of_one_file() {
 }
 
 #[test]
+fn a_key_under_the_id_of_another_is_refused() {
+    let (colleague, thief) = (public(30), public(66));
+    let new_root_key = root_edit(|root| root.with_role(TopRole::Root, 2, &publics(&[1, 2, 30])));
+    let new_publisher = targets_edit(|targets| {
+        let publisher = DelegatedRole::new(role("releases-app"), &["releases/app/*/*/*"]);
+        targets.delegations = targets.delegations.take().map(|all| all.with_role(publisher, 1, &publics(&[30])));
+    });
+    for (role, edits) in [(RoleName::root(), new_root_key), (RoleName::targets(), new_publisher)] {
+        let honest = String::from_utf8(ceremony(edits).expect("a draft").encode()).expect("JSON");
+        let forged = honest.replace(colleague.public(), thief.public());
+        let expected = CeremonyError::FalseKeyId { role, listed: colleague.id(), actual: thief.id() };
+        assert_eq!(Ceremony::parse(forged.as_bytes()).err(), Some(expected));
+    }
+}
+
+#[test]
 fn signing_again_changes_nothing() {
     let mut draft = new_timestamp_key();
     draft.sign(&[&key(1)]).expect("signed");
@@ -177,7 +193,7 @@ fn every_change_is_reported() {
     }
     let edit = root_edit(|mut root| {
         root.consistent_snapshot = false;
-        root.keys.insert("idle".parse().expect("an id"), public(60));
+        root.keys.insert(public(60).id(), public(60));
         root
     });
     let text = changes_text(&ceremony(edit).expect("a draft"));
