@@ -8,7 +8,7 @@ use std::ops::Bound;
 
 use semver::{BuildMetadata, Version};
 use updraft_protocol::digest::Digest;
-use updraft_protocol::names::{Product, ReleaseId};
+use updraft_protocol::names::{Platform, Product, ReleaseId};
 use updraft_protocol::release::is_same_release;
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::tuf::{RoleName, TargetInfo, TrustedMetadata};
@@ -62,17 +62,35 @@ impl MetadataMemory {
         }
     }
 
+    /// Whether machines would get a new release at `path` in place of another build of its version, also of one that
+    /// was retired. A machine prefers the build for its platform to that for `any`. `is_listed` says whether a path is
+    /// in the metadata.
+    pub fn replaces_build(&self, path: &str, is_listed: impl Fn(&str) -> bool) -> bool {
+        let Ok((id, _)) = ReleaseId::from_path(path) else { return false };
+        let mut others = self.other_builds(path, &id);
+        if id.platform == Platform::any() {
+            others.any(|(other, _)| !is_listed(other))
+        } else {
+            !self.targets.contains_key(path) && others.any(|(_, platform)| platform == Platform::any())
+        }
+    }
+
     /// Whether a release with the same version and platform as `path` was signed under another path.
     fn is_taken(&self, path: &str) -> bool {
         let Ok((id, _)) = ReleaseId::from_path(path) else { return false };
+        self.other_builds(path, &id).any(|(_, platform)| platform == id.platform)
+    }
+
+    /// The paths and platforms of all remembered builds of the version of `id`, except the one at `path`.
+    fn other_builds(&self, path: &str, id: &ReleaseId) -> impl Iterator<Item = (&str, Platform)> {
         let version = Version { build: BuildMetadata::EMPTY, ..id.version.clone() };
         let prefix = format!("{IMMUTABLE_PREFIX}{}/{version}", id.product);
-        let from = (Bound::Included(prefix.as_str()), Bound::Unbounded);
-        let near =
-            self.targets.range::<str, _>(from).map(|(known, _)| known).take_while(|known| known.starts_with(&prefix));
-        near.filter(|known| *known != path)
-            .filter_map(|known| ReleaseId::from_path(known).ok())
-            .any(|(other, _)| other.platform == id.platform && is_same_release(&other.version, &id.version))
+        let from = self.targets.range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded));
+        let near = from.map(|(known, _)| known.as_str()).take_while(move |known| known.starts_with(&prefix));
+        near.filter(move |known| *known != path).filter_map(move |known| {
+            let (other, _) = ReleaseId::from_path(known).ok()?;
+            is_same_release(&other.version, &id.version).then_some((known, other.platform))
+        })
     }
 
     /// Compares a metadata set and its `targets` with the remembered facts, records the new facts, and returns the

@@ -3,13 +3,14 @@
 //! A publisher may add releases and patches to them, and remove old ones that no channel needs. It cannot change a release. The
 //! publisher checks the same rules before it pushes, so that both sides refuse for the same reasons.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use semver::Version;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::limits::{MAX_PATCHES, MAX_TARGETS_BYTES};
 use updraft_protocol::members::Terms;
-use updraft_protocol::names::{Channel, Product, ReleaseId, explain_order};
+use updraft_protocol::names::{Channel, Platform, Product, ReleaseId, explain_order};
 use updraft_protocol::patch::Patch;
 use updraft_protocol::push::PushRequest;
 use updraft_protocol::release::{Release, is_same_release};
@@ -40,6 +41,14 @@ pub enum RuleError {
     /// A release of that version exists for the same platform.
     #[error("{wanted} cannot be published: {existing} exists for the same platform, and releases are immutable")]
     Exists { wanted: Version, existing: Version },
+    /// Machines of the platform already get another build of that version.
+    #[error(
+        "{version} exists for every platform (`any`), and a build for {platform} would replace it there; choose a higher version"
+    )]
+    Shadows { version: Version, platform: Platform },
+    /// Machines of the platform would get the build for `any` in place of the retired one.
+    #[error("{0} would be removed, and the build for `any` would replace it; retire all builds of the version")]
+    Uncovers(String),
     #[error("channel '{channel}' is at {current}; {wanted} would move it back{}", explain_order(wanted, current))]
     MovesBack { channel: Channel, current: Version, wanted: Version },
     /// The file is not the one that the push describes.
@@ -115,6 +124,9 @@ pub fn check_version(view: &CatalogView, id: &ReleaseId, channel: &Channel) -> R
     let wanted = id.version.clone();
     if let Some(existing) = existing(view, id) {
         return Err(RuleError::Exists { wanted, existing: existing.id.version.clone() });
+    }
+    if let Some(portable) = existing(view, &ReleaseId { platform: Platform::any(), ..id.clone() }) {
+        return Err(RuleError::Shadows { version: portable.id.version.clone(), platform: id.platform.clone() });
     }
     if let Some(floor) = view.floors.get(&id.product).filter(|floor| wanted < **floor) {
         let text = format!("{wanted} is below the security floor {floor}, so no machine would install it");
@@ -246,6 +258,7 @@ pub fn validate(push: &PushRequest, data: &[u8], view: &CatalogView, now: UtcTim
             None => retired.extend(ReleaseId::from_path(path).is_ok().then(|| path.clone())),
         }
     }
+    check_not_uncovered(&retired, &file)?;
     let pushed = push.release.as_ref().map(|release| &release.path);
     let artifact = pushed.and_then(|path| file.targets.get(path)?.sha256());
     let is_new = |(path, _): &(&String, &TargetInfo)| held.is_none_or(|held| !held.targets.contains_key(*path));
@@ -299,6 +312,15 @@ pub(crate) fn check_files(validated: &ValidatedPush, terms: &Terms, view: &Catal
         }
     }
     Ok(())
+}
+
+/// Checks that the build for `any` does not take the place of a `retired` build of its version in the `next` role.
+fn check_not_uncovered(retired: &[String], next: &Targets) -> Result<(), RuleError> {
+    let id_of = |path: &String| ReleaseId::from_path(path).ok().map(|(id, _)| id);
+    let portable = next.targets.keys().filter_map(id_of).filter(|id| id.platform == Platform::any());
+    let portable: BTreeSet<Version> = portable.map(|id| id.version).collect();
+    let is_uncovered = |path: &&String| id_of(path).is_some_and(|id| portable.contains(&id.version));
+    retired.iter().find(is_uncovered).map_or(Ok(()), |path| Err(RuleError::Uncovers(path.clone())))
 }
 
 /// Checks that no node still needs any of the `retired` releases, which the push removes from the list.

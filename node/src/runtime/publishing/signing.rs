@@ -109,15 +109,16 @@ impl From<SignError> for ErrorBody {
     }
 }
 
-/// Finds a release that `next` adds or changes although it was signed before with other contents. Returns `None` if
-/// there is no such release.
+/// Finds a release that `next` adds or changes although its machines got other contents under that version
+/// before. Returns `None` if there is no such release.
 fn altered_release(before: &TrustedMetadata, next: &TrustedMetadata, memory: &MetadataMemory) -> Option<String> {
     let is_altered = |role: &RoleName| {
         let listed = before.role(role);
-        let mut targets = next.role(role)?.targets.iter();
-        let (path, _) = targets.find(|(path, target)| {
+        let targets = &next.role(role)?.targets;
+        let (path, _) = targets.iter().find(|(path, target)| {
             let is_new = listed.and_then(|listed| listed.targets.get(*path)) != Some(*target);
-            is_new && !memory.permits(path, target)
+            is_new
+                && (!memory.permits(path, target) || memory.replaces_build(path, |other| targets.contains_key(other)))
         })?;
         Some(ReleaseId::from_path(path).map_or_else(|_| path.clone(), |(id, _)| id.to_string()))
     };

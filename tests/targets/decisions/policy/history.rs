@@ -381,6 +381,9 @@ fn may_publish(seed: &ChannelSeed, number: &str) -> bool {
 #[test]
 fn a_late_build_takes_no_machine_to_a_version_that_the_channel_left() {
     let mut seed = ChannelSeed::new();
+    for release in &mut seed.0.releases {
+        Arc::make_mut(release).id.platform = "linux-x86_64".parse().expect("a platform");
+    }
     seed.offer("1.1.0", None, 10);
     assert!(may_publish(&seed, "1.1.0"));
     assert!(!may_publish(&seed, "1.1.0+b42"), "a channel offers one of both");

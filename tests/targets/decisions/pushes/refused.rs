@@ -1,10 +1,12 @@
 //! Pushes that a seed refuses, whoever makes them.
 
 use updraft_engine::io::{Input, SavedState};
+use updraft_engine::publish::push_rule::{RuleError, validate};
 use updraft_protocol::digest::Digest;
 use updraft_protocol::key::SigningKey;
 use updraft_protocol::members::Member;
 use updraft_protocol::push::{PushRequest, PushResponse, PushStage};
+use updraft_protocol::release::Release;
 use updraft_protocol::tuf::TargetInfo;
 use updraft_simulation::repository::members::member_with;
 
@@ -69,6 +71,41 @@ fn a_changed_release_is_refused() {
             }
         })
     });
+}
+
+fn build(version: &str, platform: &str) -> Release {
+    let (mut build, _) = release("app", version, format!("{version} {platform}").as_bytes());
+    build.id.platform = platform.parse().expect("a platform");
+    build.path = build.id.path(&build.file_name);
+    build
+}
+
+#[test]
+fn a_late_build_replaces_no_build_that_machines_get() {
+    let mut seed = PushSeed::new();
+    let mut push = |new: Option<Release>, retired: &[&str]| {
+        let pushed = seed.forge(new.as_ref(), &key(), |next| {
+            next.targets.retain(|path, _| !retired.iter().any(|part| path.contains(part)));
+        });
+        validate(&pushed.push, &pushed.file, seed.engine.catalog().expect("a seed has a set"), start())?;
+        seed.sign(0, &pushed.push, &pushed.file);
+        Ok::<_, RuleError>(())
+    };
+    assert!(matches!(push(Some(build("1.0.0", "linux-x86_64")), &[]), Err(RuleError::Shadows { .. })));
+    // Each of these is for machines that had no build.
+    for platform in ["linux-x86_64", "linux-aarch64", "any"] {
+        assert_eq!(push(Some(build("2.0.0", platform)), &[]), Ok(()), "{platform}");
+    }
+    assert_eq!(push(Some(build("3.0.0", "linux-x86_64")), &[]), Ok(()));
+    assert!(matches!(push(None, &["/2.0.0/linux-x86_64/"]), Err(RuleError::Uncovers(_))));
+    assert_eq!(push(None, &["/1.0.0/", "/2.0.0/"]), Ok(()));
+
+    // The seed remembers retired builds.
+    let view = seed.engine.catalog().expect("a seed has a set");
+    let is_listed = |path: &str| view.releases.iter().any(|release| release.path == path);
+    let replaces = |version, platform| seed.engine.memory().replaces_build(&build(version, platform).path, is_listed);
+    assert!(replaces("1.0.0", "linux-x86_64") && replaces("2.0.0", "any"));
+    assert!(!replaces("3.0.0", "any") && !replaces("3.0.0", "linux-aarch64"));
 }
 
 #[test]
