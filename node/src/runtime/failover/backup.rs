@@ -148,7 +148,9 @@ pub(super) fn versions(signed: &SignedSet) -> SetVersions {
 
 impl SeedBackup {
     pub(super) fn stamp(&self) -> BackupStamp {
-        let (position, is_unconfirmed) = (self.position, self.is_unconfirmed);
+        // 0.1.0 wrote no position. Terms follow the wall clock, so the time of such a backup ranks it among them.
+        let by_time = BackupPosition { term: u64::try_from(self.holder.at.unix()).unwrap_or(0), serial: 0 };
+        let (position, is_unconfirmed) = (Some(self.position.unwrap_or(by_time)), self.is_unconfirmed);
         BackupStamp { run: self.holder.id, versions: versions(&self.signed), position, is_unconfirmed }
     }
 

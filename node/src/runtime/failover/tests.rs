@@ -206,6 +206,35 @@ async fn a_seed_whose_backup_was_deleted_signs_once_the_operator_trusts_its_meta
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_old_backup_without_a_position_is_restored_only_on_a_new_machine() {
+    let pair = SeedPair::new().await;
+    let one = pair.start("one").await;
+    pair.publish(&one, "1.0.0").await.expect("published");
+    let bucket = one.event_loop.lease.as_ref().expect("it has a bucket").bucket.clone();
+    pair.stop("one", one).await;
+    // The same metadata, as an earlier run of 0.1.0 wrote it. Only the rows may be older.
+    let key = backup::BackupKey::open(&pair.directory("one"), false).expect("the first start makes it");
+    let mut old: Value = key.decrypt(&pair.store.file(BACKUP_PATH).expect("written")).expect("its own");
+    old.as_object_mut().and_then(|fields| fields.remove("position")).expect("it has one");
+    old["holder"] = serde_json::json!({ "id": 1, "name": "earlier", "at": wall_clock().plus_seconds(-600) });
+    let put_back = async || {
+        bucket.remove(BACKUP_PATH).await.expect("deleted");
+        bucket.replace(BACKUP_PATH, &key.encrypt(&old).expect("encrypted").into(), None).await.expect("written");
+    };
+    put_back().await;
+    let one = start(pair.config("one")).await.expect("it does not take the backup for that of a successor");
+    pair.stop("one", one).await;
+
+    put_back().await;
+    pair.copy_key().await;
+    take_over(&pair.config("two")).await.expect("restored");
+    until_free(&pair.directory("two")).await;
+    let two = pair.start("two").await;
+    assert_eq!(releases(&two).await, ["1.0.0"]);
+    pair.stop("two", two).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_the_bucket_has_counts_though_this_disk_refuses_it() {
     let pair = SeedPair::new().await;
     let one = pair.start("one").await;
