@@ -10,12 +10,16 @@
 mod background;
 
 use std::backtrace::{Backtrace, BacktraceStatus};
+use std::fmt;
 use std::io::Write as _;
 use std::time::Duration;
 
+use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::{ParseError, Targets};
+use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
+use updraft_protocol::text::is_printable;
 
 pub(crate) use background::BackgroundWriter;
 
@@ -65,9 +69,23 @@ pub(crate) fn init(level: LogLevel, color: bool, log: &BackgroundWriter) -> Resu
     let filter = filter(level, std::env::var(FILTER_VARIABLE).ok().as_deref())?;
     exit_on_panic(log.clone());
     let log = log.clone();
-    let lines = tracing_subscriber::fmt::layer().with_writer(move || log.clone());
+    let lines = tracing_subscriber::fmt::layer().fmt_fields(PrintableFields).with_writer(move || log.clone());
     let lines = lines.with_ansi(color).with_target(level == LogLevel::Verbose);
     tracing_subscriber::registry().with(lines).with(filter).try_init().map_err(|_| TelemetryError::AlreadyStarted)
+}
+
+/// Escapes unprintable characters in the message and the fields of a log line. They often hold text of other machines,
+/// which could forge a line or control a terminal.
+struct PrintableFields;
+
+impl<'writer> FormatFields<'writer> for PrintableFields {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'writer>, fields: R) -> fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        text.chars().try_for_each(|c| {
+            if is_printable(c) { writer.write_char(c) } else { write!(writer, "{}", c.escape_default()) }
+        })
+    }
 }
 
 /// Installs a hook that writes a panic of any thread or task to `log` and exits.
@@ -125,6 +143,26 @@ mod tests {
         let told = String::from_utf8_lossy(&ended.stderr);
         assert!(told.contains("internal error") && told.contains("a part of the node is gone"), "{told}");
         assert_eq!(ended.status.code(), Some(PANIC_CODE));
+    }
+
+    /// Runs in a process of its own, because the log is global.
+    #[test]
+    #[ignore = "another test runs it"]
+    fn foreign_text_is_logged() {
+        let [log] = BackgroundWriter::start([Box::new(std::io::stderr())]);
+        init(LogLevel::Node, false, &log).expect("the first");
+        let text = "a\n INFO b\r\u{202e}";
+        tracing::warn!(reason = %text, "{text}");
+        log.wait_until_written(Duration::from_secs(60));
+    }
+
+    #[test]
+    fn foreign_text_cannot_forge_a_log_line() {
+        let mut test = std::process::Command::new(std::env::current_exe().expect("this one"));
+        test.args(["telemetry::tests::foreign_text_is_logged", "--exact", "--ignored", "--nocapture"]);
+        let log = String::from_utf8(test.env_remove(FILTER_VARIABLE).output().expect("it runs").stderr).expect("UTF-8");
+        let escaped = r"a\n INFO b\r\u{202e}";
+        assert!(log.ends_with(&format!("WARN {escaped} reason={escaped}\n")) && log.lines().count() == 1, "{log}");
     }
 
     #[test]

@@ -267,7 +267,7 @@ fn sign_locally(
 ) -> Result<bool, CommandError> {
     if !yes && output.can_prompt() {
         let text = render(&view(ceremony), Painter::new(output.colors_stderr()));
-        output.note(text.trim_end());
+        output.note_lines(text.trim_end());
     }
     if !output.confirm(yes, "Sign this with the keys here?")? {
         return Err(CommandError::error("nothing was signed"));

@@ -263,7 +263,7 @@ impl ChannelArgs {
             let request = self.request(change.clone(), true);
             let preview: ChannelChangeView = api::call_or_start(&global.data_dir()?, request, Vec::new(), output)?.view;
             if preview.needs_confirmation {
-                output.note(change_lines(&preview).trim_end());
+                output.note_lines(change_lines(&preview).trim_end());
                 output.warn_all(&stranded(&preview));
                 output.warn_all(&preview.warnings);
                 if !output

@@ -1,19 +1,37 @@
 //! The output of commands: stdout, stderr, colours and prompts.
+//!
+//! Any text may come from another machine, so all but [`Output::text`] pass on only printable characters.
 
-use std::fmt::Display;
+use std::fmt::{Display, Write as _};
 use std::io::{self, BufRead as _, IsTerminal as _, Write};
 use std::path::Path;
 
 use clap::ColorChoice;
 use serde::Serialize;
+use updraft_protocol::text::is_printable;
 
 use super::error::CommandError;
 use crate::platform::terminal;
 use crate::telemetry::BackgroundWriter;
 
-/// Makes untrusted text safe for a terminal by replacing control characters.
+/// Makes untrusted text safe for one line of a terminal, by replacing unprintable characters.
 pub(crate) fn printable(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
+    text.replace(|c| !is_printable(c), "\u{fffd}")
+}
+
+/// Escapes the unprintable characters that JSON allows in strings. The values stay the same.
+fn printable_json(json: &str) -> String {
+    let mut escaped = String::with_capacity(json.len());
+    for c in json.chars() {
+        if is_printable(c) {
+            escaped.push(c);
+        } else {
+            for unit in c.encode_utf16(&mut [0; 2]) {
+                let _ = write!(escaped, "\\u{unit:04x}");
+            }
+        }
+    }
+    escaped
 }
 
 /// Quotes a path for a shell command that people copy.
@@ -70,6 +88,15 @@ impl Painter {
             Style::Bad => "31",
         };
         if self.colors { format!("\u{1b}[{code}m{text}\u{1b}[0m") } else { text.to_owned() }
+    }
+
+    /// Like [`printable`], for rendered text: keeps its line feeds, and the styles of [`Self::paint`].
+    fn printable_lines(self, text: &str) -> String {
+        let is_style =
+            |rest: &str| ["[0m", "[1m", "[2m", "[31m", "[32m", "[33m"].iter().any(|code| rest.starts_with(code));
+        let is_kept =
+            |at: usize, c| c == '\n' || is_printable(c) || (c == '\u{1b}' && self.colors && is_style(&text[at + 1..]));
+        text.char_indices().map(|(at, c)| if is_kept(at, c) { c } else { '\u{fffd}' }).collect()
     }
 }
 
@@ -139,8 +166,7 @@ impl Output {
 
     /// Writes a line to stdout.
     pub(crate) fn line(&mut self, line: impl Display) -> Result<(), CommandError> {
-        self.stdout.write_all(format!("{line}\n").as_bytes())?;
-        Ok(self.stdout.flush()?)
+        self.text(self.painter.printable_lines(&format!("{line}\n")))
     }
 
     /// Writes a value to stdout as one line of JSON. Serialisation fails only for a path that is not UTF-8.
@@ -149,7 +175,7 @@ impl Output {
             CommandError::error(format!("it is done, but the result cannot be written as JSON: {error}"))
                 .with_hint("use file names in UTF-8, or leave out --json")
         })?;
-        self.line(text)
+        self.text(printable_json(&text) + "\n")
     }
 
     /// Prints a result: as JSON with `--json`, otherwise as the text from `render`.
@@ -158,19 +184,24 @@ impl Output {
         view: &V,
         render: impl FnOnce(&V, Painter) -> String,
     ) -> Result<(), CommandError> {
-        if self.json { self.json(view) } else { self.text(render(view, self.painter)) }
+        if self.json { self.json(view) } else { self.text(self.painter.printable_lines(&render(view, self.painter))) }
     }
 
-    /// Prints a line on stderr, ignoring write errors.
+    /// Prints one line on stderr, ignoring write errors.
     pub(crate) fn note(&mut self, line: impl Display) {
+        self.note_lines(&printable(&line.to_string()));
+    }
+
+    /// Prints rendered text on stderr, which may have styles and several lines.
+    pub(crate) fn note_lines(&mut self, text: &str) {
         // A single write, because other threads also write to stderr.
-        let _ = self.stderr.write_all(format!("{line}\n").as_bytes());
+        let _ = self.stderr.write_all(self.error_painter.printable_lines(&format!("{text}\n")).as_bytes());
     }
 
     /// Warns on stderr.
     pub(crate) fn warn(&mut self, text: &str) {
         let label = self.error_painter.paint(Style::Warn, "warning");
-        self.note(format_args!("{label}: {}", printable(text)));
+        self.note_lines(&format!("{label}: {}", printable(text)));
     }
 
     /// Prints each warning on stderr.
@@ -187,10 +218,11 @@ impl Output {
         }
         let label = self.error_painter.paint(Style::Bad, error.label());
         let text: Vec<_> = error.to_string().lines().map(printable).collect();
-        self.note(format_args!("{label}: {}", text.join("\n")));
+        // The margin keeps a further line from passing for a hint, or for another error.
+        self.note_lines(&format!("{label}: {}", text.join("\n  | ")));
         if let Some(hint) = error.hint() {
             let label = self.error_painter.paint(Style::Bold, "hint");
-            self.note(format_args!("{label}: {}", printable(hint)));
+            self.note_lines(&format!("{label}: {}", printable(hint)));
         }
     }
 
@@ -269,6 +301,32 @@ mod tests {
     #[test]
     fn printable_text_holds_no_control_character() {
         assert_eq!(printable("a\u{1b}[2J\r\nb\u{9b}"), "a\u{fffd}[2J\u{fffd}\u{fffd}b\u{fffd}");
+    }
+
+    #[test]
+    fn foreign_text_cannot_forge_or_reorder_output() {
+        let foreign = "a\u{202e}\u{9b}\u{1b}[2J\nhint: b\u{e0041}";
+        let (mut output, out, err) = capture::output(false);
+        output.note(foreign);
+        output.warn(foreign);
+        output.error(&CommandError::error(foreign).with_hint(foreign));
+        assert_eq!(err.text().lines().filter(|line| line.starts_with("hint: ")).count(), 1, "{}", err.text());
+        output.json(&foreign).expect("written");
+        assert_eq!(serde_json::from_str::<String>(&out.text()).expect("JSON"), foreign);
+        output.line(foreign).expect("written");
+        output.print(&foreign, |text, _| (*text).to_owned()).expect("written");
+        assert!((out.text() + &err.text()).chars().all(|c| c == '\n' || is_printable(c)));
+    }
+
+    #[test]
+    fn only_our_own_styles_reach_the_terminal() {
+        let painter = Painter::new(true);
+        for style in [Style::Bold, Style::Dim, Style::Good, Style::Warn, Style::Bad] {
+            assert_eq!(
+                painter.printable_lines(&painter.paint(style, "a\u{1b}[8m")),
+                painter.paint(style, "a\u{fffd}[8m")
+            );
+        }
     }
 
     #[test]

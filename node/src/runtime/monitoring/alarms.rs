@@ -42,10 +42,9 @@ fn escape_for_chat(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
 
-/// Formats an event as an alarm. The text is one line, so that it can be a subject or a header.
+/// Formats an event as an alarm. The text of an event is one line, so it can be a subject or a header.
 pub(crate) fn alarm(name: Option<&Label>, event: &messages::EventView) -> AlarmMessage {
-    let line: String = event.text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
-    let text = name.map_or_else(|| line.clone(), |name| format!("{name}: {line}"));
+    let text = name.map_or_else(|| event.text.clone(), |name| format!("{name}: {}", event.text));
     let json = json!({ "text": escape_for_chat(&text), "node": name, "event": event }).to_string();
     AlarmMessage { kind: event.kind.clone(), text, json }
 }

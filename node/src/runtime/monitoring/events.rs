@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use updraft_protocol::text::is_printable;
 use updraft_protocol::time::UtcTime;
 
 use crate::control::messages::{self, ApiResponse};
@@ -58,7 +59,8 @@ impl EventLog {
             product: event.product.clone(),
             version: event.version.as_ref().map(ToString::to_string),
             peer: event.peer.as_ref().map(ToString::to_string),
-            text: event.text.clone(),
+            // Alarms are made from this, and the text may come from another machine.
+            text: event.text.replace(|c| !is_printable(c), " "),
             fields: serde_json::Map::new(),
         };
         self.followers.retain(|follower| !follower.is_closed());
@@ -99,6 +101,13 @@ mod tests {
     use super::*;
     use crate::control::messages::ResponseLine;
     use crate::control::reply;
+
+    #[test]
+    fn the_text_of_an_event_is_one_printable_line() {
+        let text = "a\r\nBcc: b\u{202e}c".to_owned();
+        let event = NodeEvent { kind: EventKind::Alarm, product: None, version: None, peer: None, text };
+        assert_eq!(EventLog::new(UNIX_EPOCH).add(&event, UtcTime::EPOCH).text, "a  Bcc: b c");
+    }
 
     #[test]
     fn peers_that_come_and_go_push_no_alarm_out() {
