@@ -9,6 +9,7 @@
 //! - A node requests a peer, never an address. The rendezvous peer sends only addresses at which it sees that peer.
 //! - A node dials at most two addresses for each introduction, and few unsolicited peers at once. Such a peer counts as
 //!   inbound, so it can be pruned.
+//! - Each rendezvous peer has a budget of its own, so its false introductions displace no true ones of another.
 
 use core::net::IpAddr;
 use std::collections::BTreeMap;
@@ -17,7 +18,7 @@ use updraft_protocol::limits::MAX_PEER_ADDRESSES;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::ControlMessage;
 
-use super::PeerManager;
+use super::{PeerManager, PeerSession};
 use crate::io::addresses::{ip_of, is_near, is_tcp};
 use crate::io::scope::{AddressScope, are_in_one_network, scope_of};
 use crate::io::token_bucket::TokenRate;
@@ -31,14 +32,16 @@ const PUNCH_DELAY_MS: u64 = 200;
 /// Time without a response after which the next rendezvous peer is tried. A rendezvous peer that has not responded by
 /// then has no session with the wanted peer.
 const RENDEZVOUS_TIMEOUT_MS: u64 = 1_000;
-/// Time after which a hole punch has failed. Only then can another hole punch to the same peer start.
+/// Time after which a hole punch has failed. Only then can its rendezvous peer introduce the same peer again.
 const PUNCH_TIMEOUT_MS: u64 = 10_000;
 /// Maximum number of addresses dialled for one hole punch: the peer's observed address, and the same IP address with
 /// the peer's listening port.
 const MAX_ADDRESSES: usize = 2;
-/// Maximum number of concurrent hole punching dials that other peers initiated. Bounds the dials that others can
-/// trigger.
-const MAX_UNSOLICITED: usize = 16;
+/// Maximum number of concurrent hole punches that other peers initiated through one rendezvous peer. Bounds the dials
+/// that a neighbour can trigger.
+const MAX_UNSOLICITED: usize = 8;
+/// The same for a bootstrap peer, through which most hole punches go.
+const MAX_UNSOLICITED_BY_BOOTSTRAP: usize = 16;
 
 /// Counts of this node's hole punches, by outcome.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -52,16 +55,25 @@ pub struct HolePunchCounts {
     pub unanswered: u64,
 }
 
+/// The search for a rendezvous peer that introduces a wanted peer.
+#[derive(Debug)]
+struct RendezvousSearch {
+    /// Time at which the next rendezvous peer is tried.
+    next_ms: u64,
+    /// The rendezvous peers from which an introduction has already been requested.
+    tried: Vec<PeerId>,
+}
+
+/// A dial to the addresses that a rendezvous peer sent.
 #[derive(Debug)]
 struct HolePunch {
-    /// Time at which the next rendezvous peer is tried, or the hole punch has failed.
-    next_ms: u64,
-    /// The rendezvous peers from which this hole punch has already been requested.
-    tried: Vec<PeerId>,
+    peer: PeerId,
+    rendezvous: PeerId,
+    fails_at_ms: u64,
     /// Whether this node initiated the hole punch. If false, the other peer did.
     is_wanted: bool,
-    /// Whether this node has dialled the addresses that a rendezvous peer sent.
-    is_dialled: bool,
+    /// Whether the rendezvous peer is a bootstrap peer, or was asked. Any neighbour can make up other introductions.
+    is_credible: bool,
     /// The peer's public IP address. `None` if a failure would prove nothing about this node's NAT.
     remote_ip: Option<IpAddr>,
 }
@@ -69,66 +81,71 @@ struct HolePunch {
 /// This node's hole punches to other peers.
 #[derive(Debug, Default)]
 pub(super) struct HolePunches {
-    /// Hole punching attempts in progress, by peer. Each begins with an ordinary dial, and most end at once because the
-    /// peer responds.
-    pending: BTreeMap<PeerId, HolePunch>,
+    /// Searches by wanted peer. Each begins with an ordinary dial, and most end at once because the peer responds.
+    searches: BTreeMap<PeerId, RendezvousSearch>,
+    /// At most one for each peer and rendezvous peer.
+    pending: Vec<HolePunch>,
     counts: HolePunchCounts,
 }
 
 impl HolePunches {
     pub(super) fn dialled(&mut self, peer: &PeerId, now_ms: u64) {
-        let next_ms = now_ms + PUNCH_DELAY_MS;
-        let punch = HolePunch { next_ms, tried: Vec::new(), is_wanted: true, is_dialled: false, remote_ip: None };
-        self.pending.entry(peer.clone()).or_insert(punch);
+        if !self.pending.iter().any(|punch| punch.peer == *peer && punch.is_credible) {
+            let search = RendezvousSearch { next_ms: now_ms + PUNCH_DELAY_MS, tried: Vec::new() };
+            self.searches.entry(peer.clone()).or_insert(search);
+        }
     }
 
     /// Makes the hole punch to `peer` due at once, because the ordinary dial has already failed. Some routers refuse a
     /// dial immediately.
     pub(super) fn dial_failed(&mut self, peer: &PeerId, now_ms: u64) {
-        let waits = |punch: &&mut HolePunch| !punch.is_dialled && punch.tried.is_empty();
-        if let Some(punch) = self.pending.get_mut(peer).filter(waits) {
-            punch.next_ms = punch.next_ms.min(now_ms);
+        if let Some(search) = self.searches.get_mut(peer).filter(|search| search.tried.is_empty()) {
+            search.next_ms = search.next_ms.min(now_ms);
         }
     }
 
     /// Ends the hole punching attempt to a peer that was reached, but where either side refused to admit the other.
     pub(super) fn on_refused(&mut self, peer: &PeerId) {
-        self.pending.remove(peer);
+        self.searches.remove(peer);
+        self.pending.retain(|punch| punch.peer != *peer);
     }
 
     /// Forgets the peers' public IP addresses in all pending hole punches. Called when this node moves to another
     /// network.
     pub(super) fn forget_remote_ips(&mut self) {
-        self.pending.values_mut().for_each(|punch| punch.remote_ip = None);
+        self.pending.iter_mut().for_each(|punch| punch.remote_ip = None);
     }
 
     /// Ends the hole punching attempt to a peer that is now connected. Returns whether this node initiated the hole
     /// punch; `None` if the session was established without a hole punch.
     pub(super) fn on_connected(&mut self, peer: &PeerId) -> Option<bool> {
-        let punch = self.pending.remove(peer).filter(|punch| punch.is_dialled)?;
+        self.searches.remove(peer);
+        let is_wanted = self.pending.extract_if(.., |punch| punch.peer == *peer).map(|punch| punch.is_wanted).max()?;
         self.counts.connected += 1;
-        Some(punch.is_wanted)
+        Some(is_wanted)
     }
 }
 
 impl PeerManager {
     /// Requests introductions to peers that do not respond to a dial, from one rendezvous peer after another.
     pub(crate) fn punch_holes(&mut self, now_ms: u64, effects: &mut Vec<Effect>) {
-        let is_due = |(_, punch): &(&PeerId, &HolePunch)| now_ms >= punch.next_ms;
-        let due: Vec<PeerId> = self.punches.pending.iter().filter(is_due).map(|(peer, _)| peer.clone()).collect();
+        let failed: Vec<_> = self.punches.pending.extract_if(.., |punch| now_ms >= punch.fails_at_ms).collect();
+        for punch in failed {
+            self.punches.counts.failed += 1;
+            self.record_failed_punch(punch.remote_ip);
+        }
+        let is_due = |(_, search): &(&PeerId, &RendezvousSearch)| now_ms >= search.next_ms;
+        let due: Vec<PeerId> = self.punches.searches.iter().filter(is_due).map(|(peer, _)| peer.clone()).collect();
         for peer in due {
-            let Some(mut punch) = self.punches.pending.remove(&peer) else { continue };
-            if punch.is_dialled {
-                self.punches.counts.failed += 1;
-                self.record_failed_punch(punch.remote_ip);
-            } else if let Some(neighbour) = self.next_rendezvous(&peer, &punch.tried) {
-                punch.next_ms = now_ms + RENDEZVOUS_TIMEOUT_MS;
-                punch.tried.push(neighbour.clone());
-                self.punches.pending.insert(peer.clone(), punch);
+            let Some(mut search) = self.punches.searches.remove(&peer) else { continue };
+            if let Some(neighbour) = self.next_rendezvous(&peer, &search.tried) {
+                search.next_ms = now_ms + RENDEZVOUS_TIMEOUT_MS;
+                search.tried.push(neighbour.clone());
+                self.punches.searches.insert(peer.clone(), search);
                 effects
                     .push(SwarmEffect::Control { peer: neighbour, message: ControlMessage::Introduce { peer } }.into());
             } else {
-                self.punches.counts.unanswered += u64::from(!punch.tried.is_empty());
+                self.punches.counts.unanswered += u64::from(!search.tried.is_empty());
             }
         }
     }
@@ -215,20 +232,18 @@ impl PeerManager {
         now_ms: u64,
         effects: &mut Vec<Effect>,
     ) {
-        let Some(session) = self.sessions.get_mut(neighbour) else { return };
-        let is_allowed = session.introductions.take(1, now_ms) && !self.needs_grant;
-        if !is_allowed || *peer == self.me || self.banned.contains(peer) || self.sessions.contains_key(peer) {
+        if self.needs_grant || *peer == self.me || self.banned.contains(peer) || self.sessions.contains_key(peer) {
             return;
         }
-        let before = self.punches.pending.get(peer);
-        if before.is_some_and(|punch| punch.is_dialled) {
+        let (search, is_bootstrap) = (self.punches.searches.get(peer), self.is_bootstrap(neighbour));
+        let is_wanted = search.is_some() || self.dialing.contains_key(peer);
+        let is_credible = is_bootstrap || search.is_some_and(|search| search.tried.contains(neighbour));
+        let own = || self.punches.pending.iter().filter(|punch| punch.rendezvous == *neighbour);
+        let budget = if is_bootstrap { MAX_UNSOLICITED_BY_BOOTSTRAP } else { MAX_UNSOLICITED };
+        let is_spent = || self.is_full() || own().filter(|punch| !punch.is_wanted).count() >= budget;
+        if own().any(|punch| punch.peer == *peer) || (!is_wanted && is_spent()) {
             return;
         }
-        let is_wanted = before.is_some() || self.dialing.contains_key(peer);
-        if !is_wanted && !self.accepts_unsolicited() {
-            return;
-        }
-        let is_bootstrap = self.is_bootstrap(neighbour);
         let is_valid = |address: &&String| {
             is_tcp(address)
                 && match scope_of(address) {
@@ -238,19 +253,20 @@ impl PeerManager {
                 }
         };
         let addresses: Vec<String> = addresses.iter().filter(is_valid).take(MAX_ADDRESSES).cloned().collect();
-        if addresses.is_empty() {
+        // Only a dial counts against the rate. Otherwise a peer that keeps asking a seed for this node would use up the
+        // seed's rate here.
+        let take = |session: &mut PeerSession| session.introductions.take(1, now_ms);
+        if addresses.is_empty() || !self.sessions.get_mut(neighbour).is_some_and(take) {
             return;
         }
-        let remote_ip = ip_of(&addresses[0]).filter(|_| scope_of(&addresses[0]) == AddressScope::Global);
-        let next_ms = now_ms + PUNCH_TIMEOUT_MS;
-        let punch = HolePunch { next_ms, tried: Vec::new(), is_wanted, is_dialled: true, remote_ip };
-        self.punches.pending.insert(peer.clone(), punch);
+        if is_credible {
+            self.punches.searches.remove(peer);
+        }
+        let remote_ip = ip_of(&addresses[0]).filter(|_| is_credible && scope_of(&addresses[0]) == AddressScope::Global);
+        let (rendezvous, fails_at_ms) = (neighbour.clone(), now_ms + PUNCH_TIMEOUT_MS);
+        let punch = HolePunch { peer: peer.clone(), rendezvous, fails_at_ms, is_wanted, is_credible, remote_ip };
+        self.punches.pending.push(punch);
         effects.push(SwarmEffect::HolePunch { peer: peer.clone(), addresses, is_client: leads }.into());
-    }
-
-    fn accepts_unsolicited(&self) -> bool {
-        let unsolicited = self.punches.pending.values().filter(|punch| !punch.is_wanted).count();
-        unsolicited < MAX_UNSOLICITED && !self.is_full()
     }
 
     pub(crate) fn punch_counts(&self) -> HolePunchCounts {

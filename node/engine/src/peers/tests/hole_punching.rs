@@ -250,3 +250,33 @@ fn unsolicited_hole_punches_do_not_fill_a_node() {
         (2..=200).filter(|n| meet(&mut peers, 1, *n, &[&format!("/ip4/9.9.{n}.1/tcp/1")], 400_000).is_some());
     assert_eq!(half_open.count(), 16);
 }
+
+#[test]
+fn false_introductions_of_one_member_displace_none_of_another() {
+    let mut peers = joined();
+    let (hostile, honest) = (2, 3);
+    ready(&mut peers, hostile, "/ip4/192.0.2.2/tcp/4880");
+    ready(&mut peers, honest, "/ip4/192.0.2.3/tcp/4880");
+    let followed = (10..100).filter(|n| meet(&mut peers, hostile, *n, &[ONE], 0).is_some());
+    assert_eq!(followed.count(), 8);
+    assert!(meet(&mut peers, honest, 10, &[OTHER], 1).is_some(), "the same peer, at its true address");
+    assert!(meet(&mut peers, honest, 100, &[OTHER], 1).is_some(), "another peer");
+}
+
+#[test]
+fn a_false_introduction_does_not_keep_a_node_from_asking_its_seed() {
+    let mut peers = joined();
+    ready(&mut peers, 2, "/ip4/192.0.2.2/tcp/4880");
+    peers.on_exchanged_peer(&peer(1), &peer(3), &[OTHER.to_owned()], false, 0);
+    assert_eq!(dials(&mut peers, 0).len(), 1);
+    assert!(meet(&mut peers, 2, 3, &[ONE], 100).is_some());
+    assert_eq!(requests(&mut peers, 200), [(peer(1), peer(3))]);
+    assert!(meet(&mut peers, 1, 3, &[OTHER], 300).is_some());
+}
+
+#[test]
+fn a_member_that_keeps_asking_a_seed_for_this_node_does_not_use_up_its_rate() {
+    let mut peers = joined();
+    assert_eq!((0..100).filter(|_| meet(&mut peers, 1, 2, &[ONE], 0).is_some()).count(), 1);
+    assert!(meet(&mut peers, 1, 3, &[OTHER], 0).is_some());
+}
