@@ -103,6 +103,8 @@ pub struct NodeConfig {
     /// Address of the HTTP server. `None` disables it.
     pub http: Option<SocketAddr>,
     pub public_url: Option<WebSeedUrl>,
+    /// Whether programs of this machine need no token at the HTTP server.
+    pub trust_loopback: bool,
     /// Separate address for metrics. `None` serves them on the HTTP server.
     pub metrics: Option<SocketAddr>,
     pub mdns: bool,
@@ -247,15 +249,19 @@ fn resolve(
     let zone = limits::resolve_zone(&zone).map_err(ConfigError::Conflict)?;
     let defaults = io::LiveSettings::default();
     let gone_after = DurationMs(defaults.gone_after_s.unsigned_abs() * 1_000);
+    let (map_port, http) = (pick!(map_port, false), pick!(http, SocketOrOff(http)).0);
+    let public_url = pick!(public_url);
     Ok(NodeConfig {
         data_dir,
         role,
         ticket,
         external: address::with_quic(external, &listen),
         listen,
-        map_port: pick!(map_port, false),
-        http: pick!(http, SocketOrOff(http)).0,
-        public_url: pick!(public_url),
+        map_port,
+        http,
+        // Everybody behind a proxy seems to be on this machine.
+        trust_loopback: pick!(trust_loopback, public_url.is_none()),
+        public_url,
         metrics: pick!(metrics, SocketOrOff(None)).0,
         mdns: pick!(mdns, false),
         platform: pick!(platform, this_platform()),

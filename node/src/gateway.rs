@@ -134,6 +134,9 @@ pub(crate) trait ServedRepository: Send + Sync + 'static {
     /// request.
     fn public_url(&self) -> Option<&str>;
 
+    /// Whether programs of this machine get everything without a token.
+    fn trusts_loopback(&self) -> bool;
+
     /// Opens a file of a product's installed release, given its percent-decoded path in that release. Reads from the
     /// disk.
     fn site_file(&self, product: &str, path: &str) -> Option<TargetFile>;

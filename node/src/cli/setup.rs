@@ -72,6 +72,8 @@ pub(crate) fn run(command: SetupCommand, global: &GlobalArgs, output: &mut Outpu
     if !access::is_root() {
         return Err(CommandError::error("this user may not set up a service").with_hint(access::ELEVATION_ADVICE));
     }
+    // Programs of a machine on which a node has run may rely on downloads without a token.
+    let has_run = default_data_dir()?.join("state.db").symlink_metadata().is_ok();
     let (view, next) = match command {
         SetupCommand::Seed(args) => {
             let args = *args;
@@ -79,11 +81,11 @@ pub(crate) fn run(command: SetupCommand, global: &GlobalArgs, output: &mut Outpu
             let mut created = None;
             let flags = ConfigLayer { role: Some(NodeRole::Seed), ..global.settings(args.node)? };
             let (flags, key) = (args.take_over.settings(flags), args.take_over.key()?);
-            let (mut config, mut text) = check(flags.clone(), unit, output)?;
+            let (mut config, mut text) = check(flags.clone(), unit, has_run, output)?;
             if args.take_over.is_set() {
                 let node_config = &config.config;
                 access::as_owner(&node_config.data_dir, || block_on(args.take_over.run(key, node_config, output)))?;
-                (config, text) = check(flags, unit, output)?;
+                (config, text) = check(flags, unit, has_run, output)?;
             } else if inspect::role(&config.config.data_dir) != NodeRole::Seed {
                 let view = init::create(&config.config.data_dir, args.init, output)?;
                 // Print now, because a later step may fail.
@@ -107,7 +109,7 @@ pub(crate) fn run(command: SetupCommand, global: &GlobalArgs, output: &mut Outpu
             let is_new = default_data_dir()?.join(CONFIG_NAME).symlink_metadata().is_err();
             let reports_by_default = is_new && flags.report_output.is_none();
             flags.report_output = flags.report_output.or(is_new.then_some(true));
-            let (config, text) = check(flags, unit, output)?;
+            let (config, text) = check(flags, unit, has_run, output)?;
             if config.config.ticket.is_none() {
                 return Err(CommandError::usage("a peer needs a ticket: --join TICKET|FILE")
                     .with_hint("print a ticket at the seed with `updraft ticket`"));
@@ -132,12 +134,17 @@ pub(crate) fn run(command: SetupCommand, global: &GlobalArgs, output: &mut Outpu
 
 /// Checks that this machine can be set up with its configuration file and `flags`. Returns the resulting configuration
 /// and the file's new text.
-fn check(flags: ConfigLayer, unit: &str, output: &mut Output) -> Result<(EffectiveConfig, String), CommandError> {
+fn check(
+    flags: ConfigLayer,
+    unit: &str,
+    has_run: bool,
+    output: &mut Output,
+) -> Result<(EffectiveConfig, String), CommandError> {
     service::check_unit(unit).map_err(|reason| {
         CommandError::error(reason)
             .with_hint("install the Updraft package, or start the node yourself: `updraft seed` or `updraft peer`")
     })?;
-    let config = config::load(flags)?;
+    let config = load(flags, has_run)?;
     let data_dir = default_data_dir()?;
     if config.config.data_dir != data_dir {
         return Err(CommandError::usage(format!("the service keeps its data in {}", data_dir.display()))
@@ -146,6 +153,16 @@ fn check(flags: ConfigLayer, unit: &str, output: &mut Output) -> Result<(Effecti
     let text = merged_text(&config)?;
     output.warn_all(&EffectiveConfig::from_text(&data_dir, &text)?.warnings);
     Ok((config, text))
+}
+
+/// Loads the configuration. Unless a node `has_run` here, `trust_loopback` becomes false if nothing sets it.
+fn load(flags: ConfigLayer, has_run: bool) -> Result<EffectiveConfig, CommandError> {
+    let config = config::load(flags.clone())?;
+    let is_set = config.values.iter().any(|row| row.key == "trust_loopback" && row.source != SettingSource::Default);
+    if has_run || is_set {
+        return Ok(config);
+    }
+    Ok(config::load(ConfigLayer { trust_loopback: Some(false), ..flags })?)
 }
 
 /// Creates the install directories that the command line names, and gives them to the node's user. Skips those that
@@ -279,6 +296,22 @@ mod tests {
         let config = config::load(flags.clone()).expect("valid");
         let file = config::file::parse(&merged_text(&config).expect("there is no file")).expect("valid");
         assert_eq!(ConfigLayer { data_dir: flags.data_dir.clone(), ..file }, flags);
+    }
+
+    #[test]
+    fn a_new_machine_trusts_loopback_only_if_that_is_set() {
+        let scratch = tempfile::tempdir().expect("a directory");
+        let trusts = |file: &str, has_run| {
+            std::fs::write(scratch.path().join(CONFIG_NAME), file).expect("writable");
+            let data_dir = Some(scratch.path().to_owned());
+            let flags = ConfigLayer { data_dir, role: Some(NodeRole::Seed), ..ConfigLayer::default() };
+            let text = merged_text(&load(flags, has_run).expect("valid")).expect("no conflict");
+            EffectiveConfig::from_text(scratch.path(), &text).expect("valid").config.trust_loopback
+        };
+        let behind_proxy = "public_url = \"https://updates.example.org\"\n";
+        assert!(!trusts("", false) && trusts("", true));
+        assert!(!trusts(behind_proxy, true));
+        assert!(trusts(&format!("{behind_proxy}trust_loopback = true\n"), false));
     }
 
     #[test]

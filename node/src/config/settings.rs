@@ -80,6 +80,10 @@ pub(crate) struct ConfigLayer {
     /// The URL at which clients reach the HTTP server [default: taken from their requests]
     #[arg(long, value_name = "URL")]
     pub public_url: Option<WebSeedUrl>,
+    /// Let every program and user of this machine download over HTTP without a token [default: true, unless there is a
+    /// public URL; `setup` writes false on a new machine]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub trust_loopback: Option<bool>,
     /// Serve Prometheus metrics on a separate address, or 'off' [default: on the HTTP server]
     #[arg(long, value_name = "ADDR:PORT|off")]
     pub metrics: Option<SocketOrOff>,

@@ -1,8 +1,8 @@
 //! Access control: one middleware in front of all routes.
 //!
-//! Programs of this machine get everything. Guests, if they are admitted, get all but metrics. Other callers send a
-//! token: in a header, as a password, or at the start of the path, because only the URL can be changed in an app that
-//! is already installed.
+//! Programs of this machine get `/update`, which says no more than the public metadata, and with `trust_loopback`
+//! everything. Guests, if they are admitted, get all but metrics. Other callers send a token: in a header, as a
+//! password, or at the start of the path, because only the URL can be changed in an app that is already installed.
 
 use std::net::IpAddr;
 
@@ -31,7 +31,7 @@ const NEEDS_TOKEN: &str = "this needs a valid token: make one at the seed (updra
 /// The sender of an HTTP request, with its credentials. The default value is an anonymous caller.
 #[derive(Debug, Clone, Default)]
 pub(super) struct HttpCaller {
-    /// Whether the caller is a program on this machine.
+    /// Whether the caller seems to be a program on this machine. It may be any user, or anybody behind a TCP proxy.
     pub(super) is_local: bool,
     /// Whether the caller counts as a guest. Every caller does if the repository admits guests.
     is_guest: bool,
@@ -46,8 +46,7 @@ impl HttpCaller {
         let token = path_token.clone().or_else(|| header_token(request.headers()));
         let claims = token.and_then(|token| repository.token_claims(&token));
         Self {
-            // Everybody behind a proxy seems to be on this machine.
-            is_local: ip.is_loopback() && repository.public_url().is_none() && !is_proxied(request),
+            is_local: ip.is_loopback() && !is_proxied(request),
             is_guest: repository.admits_guests(),
             path_token: path_token.filter(|_| claims.is_some()),
             claims,
@@ -61,10 +60,11 @@ impl HttpCaller {
     }
 
     /// Returns the HTTP status and the reason if this caller may not access `uri`. `None` if access is allowed.
-    fn denial(&self, uri: &Uri) -> Option<(StatusCode, String)> {
+    fn denial(&self, uri: &Uri, trusts_loopback: bool) -> Option<(StatusCode, String)> {
         // Fleet metrics are not for guests.
         let is_for_guests = uri.path() != "/metrics";
-        if self.is_local || (self.is_guest && is_for_guests) || is_public_path(uri.path()) {
+        let is_for_loopback = trusts_loopback || uri.path() == "/update";
+        if (self.is_local && is_for_loopback) || (self.is_guest && is_for_guests) || is_public_path(uri.path()) {
             return None;
         }
         let Some(claims) = &self.claims else { return Some((StatusCode::UNAUTHORIZED, NEEDS_TOKEN.to_owned())) };
@@ -164,7 +164,7 @@ pub(super) async fn authorise(
     let path_token = take_token(request.uri_mut());
     let caller = HttpCaller::identify(&*repository, client, &request, path_token);
     let is_public = caller.is_guest || is_public_path(request.uri().path());
-    let denial = caller.denial(request.uri());
+    let denial = caller.denial(request.uri(), repository.trusts_loopback());
     let mut response = match denial {
         Some((status, reason)) if request.uri().path().starts_with("/v2/") => registry::denied(status, &reason),
         Some((status, reason)) => error_response(status, reason),

@@ -32,6 +32,7 @@ struct FakeRepository {
     opened: Arc<AtomicUsize>,
     throttle: UploadThrottle,
     admits_guests: bool,
+    trusts_loopback: bool,
     /// The thread that serves all connections of a test.
     serving: ThreadId,
 }
@@ -46,7 +47,17 @@ impl FakeRepository {
         std::fs::write(dir.path().join("artifact"), BODY).expect("writes");
         let (problems, site, throttle) = (Vec::new(), BTreeMap::new(), UploadThrottle::default());
         let serving = thread::current().id();
-        Self { dir, problems, rots_at: None, site, opened: Arc::default(), throttle, admits_guests: true, serving }
+        Self {
+            dir,
+            problems,
+            rots_at: None,
+            site,
+            opened: Arc::default(),
+            throttle,
+            admits_guests: true,
+            trusts_loopback: true,
+            serving,
+        }
     }
 
     /// Called first by every method that reads files or is slow.
@@ -99,6 +110,10 @@ impl ServedRepository for FakeRepository {
 
     fn public_url(&self) -> Option<&str> {
         None
+    }
+
+    fn trusts_loopback(&self) -> bool {
+        self.trusts_loopback
     }
 
     fn deployment<'a>(&'a self, device: &'a DeviceKey) -> BoxFuture<'a, UpdateResponse> {

@@ -106,7 +106,8 @@ async fn handle(
     let href =
         |offer: UpdateOffer| format!("{base}/{followed}/controller/v1/{own}/deploymentBase/{}", action_of(&offer));
     let links = offer.map_or(json!({}), |offer| json!({ "deploymentBase": { "href": href(offer) } }));
-    let sleep = if caller.is_local { LOCAL_POLL_INTERVAL } else { POLL_INTERVAL };
+    // Everybody behind a proxy may seem to be on this machine.
+    let sleep = if caller.is_local && repository.public_url().is_none() { LOCAL_POLL_INTERVAL } else { POLL_INTERVAL };
     Ok(json(StatusCode::OK, &json!({ "config": { "polling": { "sleep": sleep } }, "_links": links })))
 }
 

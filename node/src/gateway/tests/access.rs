@@ -58,6 +58,23 @@ async fn a_program_of_this_machine_needs_no_token_and_a_proxy_is_none() {
 }
 
 #[tokio::test]
+async fn untrusted_loopback_learns_of_updates_and_downloads_only_with_a_token() {
+    let (target, release) = (format!("/targets/{}", artifact_name()), "/releases/editor/1.1.0/any/editor.tar.zst");
+    for trusts_loopback in [true, false] {
+        let fake = FakeRepository { admits_guests: false, trusts_loopback, ..site(&[("docs/index.html", b"<h1>")]) };
+        let (gateway, _shutdown) = start(fake, RouteSet::Full).await;
+        let get =
+            async |path: &str| send_raw(gateway.address, &format!("GET {path} HTTP/1.1\r\nHost: localhost")).await.0;
+        assert_eq!(get("/update").await, 200);
+        assert_eq!(get("/update?product=editor&version=1.0.0").await, 200);
+        for path in [&target, release, "/sites/editor/docs/", "/feeds/tauri/editor/linux/x86_64/1.0.0", "/metrics"] {
+            assert_eq!(get(path).await, if trusts_loopback { 200 } else { 401 }, "{path}");
+            assert_eq!(get(&format!("/token/{}{path}", token("acme", ""))).await, 200, "{path}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn urls_keep_the_token_that_came_in_one() {
     let prefix = format!("/token/{}", token("acme", ""));
     let (_, _, body) = get_members_only(&format!("GET {prefix}/update HTTP/1.1")).await;

@@ -56,6 +56,7 @@ pub(crate) struct HttpBackend {
     pub(crate) event_loop: EventLoop,
     targets: PathBuf,
     public_url: Option<String>,
+    trusts_loopback: bool,
     platform: Platform,
     /// The id that determines the rollout percentile of anonymous HTTP clients. A peer uses its own id; `None` at a
     /// seed.
@@ -87,6 +88,7 @@ impl HttpBackend {
             event_loop,
             targets: config.data_dir.join("targets"),
             public_url: config.public_url.as_ref().map(|url| url.to_string().trim_end_matches('/').to_owned()),
+            trusts_loopback: config.trust_loopback,
             rollout_id: (config.role == NodeRole::Peer).then(|| me.as_bytes().to_vec()),
             sites: sites(&config.subscriptions),
             snapshot: Mutex::new(HttpSnapshot { labels: config.settings.labels.clone(), ..HttpSnapshot::default() }),
@@ -425,6 +427,10 @@ impl ServedRepository for HttpBackend {
 
     fn public_url(&self) -> Option<&str> {
         self.public_url.as_deref()
+    }
+
+    fn trusts_loopback(&self) -> bool {
+        self.trusts_loopback
     }
 
     fn throttle(&self) -> &UploadThrottle {
