@@ -92,6 +92,23 @@ impl PackageFixture {
 }
 
 #[test]
+fn systemd_rates_the_exposure_of_both_units_at_most_4() {
+    let scratch = tempfile::tempdir().expect("a temporary directory");
+    let analyze = || std::process::Command::new("systemd-analyze");
+    if !analyze().arg("--help").output().is_ok_and(|help| String::from_utf8_lossy(&help.stdout).contains("--threshold"))
+    {
+        return print_note("skipped: there is no systemd-analyze of version 250 or later");
+    }
+    for (unit, text) in [SEED, PEER] {
+        let path = scratch.path().join(unit);
+        write(&path, text);
+        let rated =
+            analyze().args(["security", "--offline=true", "--threshold=40"]).arg(path).output().expect("it runs");
+        assert!(rated.status.success(), "{}", String::from_utf8_lossy(&rated.stdout));
+    }
+}
+
+#[test]
 fn the_unit_of_a_seed_starts_reloads_and_is_not_started_again_with_a_wrong_configuration() {
     let Some(site) = PackageFixture::new(SEED, "") else { return };
     let setup = "updraft setup seed --product editor --listen /ip4/127.0.0.1/tcp/0 --http off";
