@@ -26,7 +26,7 @@ use crate::engine::io::{
     FailureCause, HoldChange, Input, InstallEffect, InstallResponse, JournalEntry, PatchStep, ProgramFault,
     StepFailure, TreeInspection,
 };
-use crate::installer::{self, InstallDir, InstallError};
+use crate::installer::{InstallDir, InstallError};
 use crate::platform::mounts;
 use crate::runtime::startup::open::{NodeStorage, wall_clock};
 use crate::runtime::storage::gc::{self, GcJob};
