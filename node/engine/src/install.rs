@@ -314,8 +314,7 @@ impl Subscription {
                 attempt.transaction.clone(),
             ))
         };
-        // A yank says nothing about the release on this machine, and can be undone.
-        match report::of(&entry).filter(|_| attempt.cause != InstallCause::YankRollback) {
+        match report::of(&entry) {
             Some(report) => self.last = Some(report),
             // The attempt has ended without a result. A release that stays in place has still only begun.
             None if !state.is_uninterruptible() && self.unproven.is_none() => {

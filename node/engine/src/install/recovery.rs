@@ -183,8 +183,7 @@ impl Subscription {
         let has_failed = self.quarantine.keys().any(|artifact| found.release_dir.ends_with(&artifact.short()));
         if self.installed.is_none() && proven.is_none() && (tried.is_some() || has_failed) {
             // A first or an irreversible release stays in place although it has failed, or was yanked.
-            let stays =
-                tried.filter(|entry| entry.direction == InstallDirection::BackByOperator || self.is_past_return());
+            let stays = tried.filter(|entry| entry.direction.is_rollback() || self.is_past_return());
             self.unproven = stays.and_then(|entry| entry.to.clone());
             return;
         }

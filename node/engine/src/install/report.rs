@@ -26,7 +26,7 @@ pub(super) fn of(entry: &JournalEntry) -> Option<InstallReport> {
                 EventKind::Installed => (InstallOutcome::Installed, &entry.to),
                 EventKind::InstallFailed if entry.direction.is_rollback() => (InstallOutcome::Failed, &entry.from),
                 EventKind::InstallFailed => (InstallOutcome::Failed, &entry.to),
-                // Otherwise it failed, and that was reported.
+                // Any other rollback follows a failure, which was reported, or a yank, which can be undone.
                 EventKind::RolledBack if entry.direction == InstallDirection::BackByOperator => {
                     (InstallOutcome::RolledBack, &entry.from)
                 }

@@ -31,7 +31,7 @@ impl InstalledRelease {
 pub enum InstallDirection {
     /// An update to a release that the channel offers.
     Forward,
-    /// A rollback from a release that failed its activation or probation.
+    /// A rollback from a release that failed its activation or probation, or was yanked during it.
     Back,
     /// A rollback on an operator's command.
     BackByOperator,

@@ -64,6 +64,16 @@ fn a_probation_that_a_yank_has_ended_is_no_failure() {
 }
 
 #[test]
+fn a_probation_that_a_yank_has_ended_is_no_failure_after_a_restart_during_the_rollback() {
+    let (machine, wait) = (MachineSpec { has_steps: true, ..MachineSpec::PLAIN }, HistoryStep::Wait { ms: 100 });
+    let restore = HistoryStep::Machine(0, MachineAction::Tamper(DiskFault::RestoreDirectory { age: 0 }));
+    let power_loss = HistoryStep::Machine(0, MachineAction::Restart(StopKind::PowerLoss));
+    for restart in [restore, power_loss] {
+        check(&[machine], &[PUBLISH, SHORT_WAIT, YANK, wait, UNDO_YANK, restart]);
+    }
+}
+
+#[test]
 fn install_now_does_not_apply_to_a_release_that_is_published_while_it_runs() {
     let publish = HistoryStep::Publish(ReleaseSpec { rollout: Some(RolloutPlan::LAB_FIRST), ..ReleaseSpec::PLAIN });
     check(&[MachineSpec::PLAIN], &[YANK, SHORT_WAIT, HistoryStep::Machine(0, MachineAction::InstallNow), publish]);

@@ -68,8 +68,8 @@ impl InstallCause {
     /// The word for this cause in the journal.
     pub(crate) fn direction(self) -> InstallDirection {
         match self {
-            Self::FailureRollback => InstallDirection::Back,
-            Self::OperatorRollback | Self::YankRollback => InstallDirection::BackByOperator,
+            Self::FailureRollback | Self::YankRollback => InstallDirection::Back,
+            Self::OperatorRollback => InstallDirection::BackByOperator,
             Self::UntriedRollback => InstallDirection::BackUntried,
             _ => InstallDirection::Forward,
         }

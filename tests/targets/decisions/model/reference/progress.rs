@@ -355,7 +355,9 @@ impl ReferenceModel {
         let is_further = |(other, rival): (&ReleaseNumber, &ChannelOffer)| {
             let is_earlier =
                 passed_ms(rival).is_some_and(|ms| Some(ms.saturating_sub(ROUNDING_TOLERANCE_MS)) <= passed_ms(&offer));
-            *other != release && channel.is_active(*other) && rival.stage == offer.stage && is_earlier
+            // One signature may open an offer's next stage and drop it.
+            let is_ahead = *other > release && rival.stage > offer.stage;
+            *other != release && channel.is_active(*other) && (rival.stage == offer.stage && is_earlier || is_ahead)
         };
         let is_furthest = offer.pass.is_some() && channel.is_active(release) && !channel.offers.iter().any(is_further);
         let is_superseded = channel.offers.len() > LIST_ROOM && !channel.is_good(release) && !is_furthest;
