@@ -152,8 +152,11 @@ pub(crate) trait ServedRepository: Send + Sync + 'static {
     /// cannot be stored now.
     fn report(&self, feedback: DeviceFeedback) -> BoxFuture<'_, bool>;
 
-    /// Whether guests are admitted: everybody may fetch, without a ticket or token.
+    /// Whether everybody may fetch every product, without a ticket or token.
     fn admits_guests(&self) -> bool;
+
+    /// Whether the access list opens this product to everybody.
+    fn is_guest_product(&self, product: &Product) -> bool;
 
     /// Verifies an access token and returns its claims. `None` if the token is invalid, or no longer valid.
     fn token_claims(&self, token: &Signed) -> Option<Terms>;

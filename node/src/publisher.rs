@@ -404,16 +404,16 @@ pub(crate) fn add_product(
     Ok(draft.sign(keys)?)
 }
 
-/// Signs the next metadata set, with guest access on or off. If `admits` is true, everybody may fetch without a ticket;
-/// otherwise only members may.
+/// Signs the next metadata set, in which everybody may fetch `all` products without a ticket, or only `products`.
 pub(crate) fn set_guest_access(
-    admits: bool,
+    all: bool,
+    products: std::collections::BTreeSet<Product>,
     view: &CatalogView,
     keys: &KeyStore,
     now: UtcTime,
 ) -> Result<SignedMetadata, PublishError> {
     let mut draft = MetadataDraft::of(view, now);
-    draft.admit_guests(admits);
+    draft.admit_guests(all, products);
     Ok(draft.sign(keys)?)
 }
 

@@ -275,10 +275,11 @@ impl Runtime {
     async fn input(&mut self, input: Input) {
         if let Input::Swarm(SwarmInput::Control {
             peer: from,
-            message: ControlMessage::ArtifactKey { artifact, key },
+            message: ControlMessage::ArtifactKey { artifact, key, voucher },
         }) = input
         {
-            self.disk_job(DiskJob::ArtifactKey { from, artifact, key }).await;
+            let (is_seed, role) = (self.engine.listed_seeds().contains(&from), self.engine.members_keys().to_vec());
+            self.disk_job(DiskJob::ArtifactKey { from, is_seed, artifact, key: (key, voucher), role }).await;
             return;
         }
         if let Input::Swarm(SwarmInput::Listening { address }) = &input {
@@ -345,6 +346,7 @@ impl Runtime {
             Effect::SignBrake(brake) => self.sign_brake(&brake),
             Effect::Resign => self.renew(),
             Effect::Grant { peer, grant } => self.grant(peer, &grant).await,
+            Effect::SignRevocations(notices) => self.sign_revocations(&notices),
             Effect::RenewIdentity => self.renew_identity(),
             Effect::DuplicateSeed { alarm, head } => self.suspect_second_seed(alarm, head).await,
             Effect::Event(event) => {
@@ -437,9 +439,8 @@ impl Runtime {
             _ => false,
         };
         if !same {
-            let before = std::mem::replace(&mut self.served_catalog, view.cloned());
+            self.served_catalog = view.cloned();
             self.http_backend.set(|snapshot| snapshot.view.clone_from(&self.served_catalog));
-            self.sign_revocations_again(before.as_deref());
         }
     }
 }

@@ -16,7 +16,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio_util::sync::CancellationToken;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::limits::MAX_BLOCK_BYTES;
-use updraft_protocol::members::ArtifactKey;
+use updraft_protocol::members::{ArtifactKey, Signed};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::BlockRange;
 use url::Url;
@@ -64,7 +64,7 @@ pub(crate) trait WebSeedBackend: Send + Sync + 'static {
     fn key_request(&self, artifact: &Digest) -> Option<PendingAdmission>;
 
     /// Records an artifact's decryption key, received from `from`.
-    fn receive_key(&self, from: &PeerId, artifact: &Digest, key: ArtifactKey);
+    fn receive_key(&self, from: &PeerId, artifact: &Digest, key: ArtifactKey, voucher: Option<Signed>);
 }
 
 /// A block to fetch from a web seed.

@@ -4,6 +4,7 @@
 //! [`Grant`] is no secret: it is of no use to another machine, because a connection proves the peer id of both ends.
 //! A ticket is a secret: it lets in whoever holds it.
 
+mod access_list;
 mod brake;
 mod door;
 mod revoked;
@@ -15,6 +16,7 @@ use data_encoding::HEXLOWER;
 use ring::hmac;
 use serde::{Deserialize, Serialize};
 
+pub use self::access_list::{AccessHash, AccessHashes, AccessList, InvalidAccessHashes, MAX_ACCESS_HASHES};
 pub use self::brake::{BRAKE_TTL_S, ChannelBrake};
 pub use self::door::{Door, Member, PrivateKeys, Register};
 pub use self::revoked::{Closed, Revocation, Revoked, ShutOut};
@@ -88,7 +90,13 @@ impl Terms {
         self.until.is_some_and(|until| until <= now)
     }
 
-    /// Whether a machine with these terms gets a product.
+    /// The products that a machine with these terms fetches; empty for all. Updraft itself is always among them.
+    pub fn machine_products(&self) -> BTreeSet<Product> {
+        let itself = "updraft".parse().ok().filter(|_| !self.products.is_empty());
+        self.products.iter().cloned().chain(itself).collect()
+    }
+
+    /// Whether these terms name a product, or all.
     pub fn covers(&self, product: &Product) -> bool {
         self.products.is_empty() || self.products.contains(product)
     }
@@ -106,6 +114,9 @@ pub struct Grant {
     /// None: it does not end by itself.
     #[serde(rename = "e", default, skip_serializing_if = "Option::is_none")]
     pub expires: Option<UtcTime>,
+    /// Counts the machine's changes of ticket, so that its earlier grants can be revoked. A renewal keeps it.
+    #[serde(rename = "i", default, skip_serializing_if = "is_default")]
+    pub serial: u32,
 }
 
 /// Whom a grant is for.
@@ -133,12 +144,12 @@ impl Grant {
     pub fn new(standing: Standing, terms: Terms, now: UtcTime) -> Self {
         let expires = now.plus_seconds(terms.member_for_s.map_or(GRANT_S, i64::from));
         let expires = Some(terms.until.map_or(expires, |until| expires.min(until)));
-        Self { standing, terms, expires }
+        Self { standing, terms, expires, serial: 0 }
     }
 
     /// The grant that takes the place of this one, if that is worth while.
     pub fn renewed(&self, now: UtcTime) -> Option<Self> {
-        let next = Self::new(self.standing, self.terms.clone(), now);
+        let next = Self { serial: self.serial, ..Self::new(self.standing, self.terms.clone(), now) };
         let gain_s = next.expires?.seconds_since(self.expires?);
         (self.terms.member_for_s.is_none() && gain_s > GRANT_S / 2).then_some(next)
     }
@@ -254,6 +265,20 @@ pub enum Refusal {
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArtifactKey(pub [u8; 32]);
 
+const KEY_VOUCHER: &str = "updraft artifact key";
+
+impl ArtifactKey {
+    /// Signs that this is the seed's key for `artifact`. The voucher does not reveal the key.
+    pub fn voucher(&self, artifact: &Digest, repository: &Digest, key: &SigningKey) -> Signed {
+        Signed::new(KEY_VOUCHER, repository, &artifact.to_string(), &Digest::of(&self.0), key)
+    }
+
+    /// Whether one of `keys` has signed `voucher` for this key and `artifact`.
+    pub fn is_vouched(&self, voucher: &Signed, artifact: &Digest, repository: &Digest, keys: &[PublicKey]) -> bool {
+        voucher.open(KEY_VOUCHER, repository, &artifact.to_string(), keys) == Some(Digest::of(&self.0))
+    }
+}
+
 impl std::fmt::Debug for ArtifactKey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("ArtifactKey")
@@ -294,7 +319,7 @@ mod tests {
     #[test]
     fn the_token_of_a_device_fits_into_the_settings_of_swupdate() {
         let terms = Terms::new("device-1234567890-1234".parse().expect("a name"), 0);
-        let grant = Grant { standing: Standing::Member, terms, expires: None };
+        let grant = Grant { standing: Standing::Member, terms, expires: None, serial: 0 };
         let (repository, key) = (Digest::of(b"repository"), SigningKey::from_seed([1; 32]));
         let token = grant.sign(Holder::Bearer, &repository, &key);
         assert_eq!(token.as_str().len(), 127);

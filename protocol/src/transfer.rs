@@ -180,7 +180,13 @@ pub enum ControlMessage {
     /// A signed [`ChannelBrake`](crate::members::ChannelBrake).
     Brake(Signed),
     /// The key that decrypts an artifact from a web seed.
-    ArtifactKey { artifact: Digest, key: ArtifactKey },
+    ArtifactKey {
+        artifact: Digest,
+        key: ArtifactKey,
+        /// The seed's signature of the key. Without it, the key is good only for decrypting.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        voucher: Option<Signed>,
+    },
     /// Requests the sender's turn in a rolling update from a seed. Only a limited number of machines with a label
     /// install at once.
     AskTurn {

@@ -185,7 +185,9 @@ impl Cluster {
 
     /// From now on, everybody may fetch without a ticket, and web servers have artifacts as they are.
     pub async fn admit_guests(&self) {
-        call::<Value>(self.seed(), ApiRequest::Guests { admitted: true }).await.expect("a seed says so");
+        call::<Value>(self.seed(), ApiRequest::Guests(updraft::control::members::GuestsRequest::all()))
+            .await
+            .expect("a seed says so");
     }
 
     /// The address of the seed's HTTP server.

@@ -471,7 +471,7 @@ impl Engine {
         let signed_at = view.trusted.timestamp().and_then(|timestamp| timestamp.signed_at);
         // A signature dated in the future blocks all machines, so it is replaced at once.
         let is_due = |signed_at| !(0..self.resign_after_s).contains(&now.wall.seconds_since(signed_at));
-        let due = signed_at.is_none_or(is_due);
+        let due = signed_at.is_none_or(is_due) || self.is_access_list_due();
         let requested = self.resign_requested_ms.is_some_and(|at_ms| now.mono_ms.saturating_sub(at_ms) < 60_000);
         if due && !requested && self.signing(now) == SigningReadiness::Ready {
             self.resign_requested_ms = Some(now.mono_ms);

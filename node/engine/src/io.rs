@@ -34,7 +34,9 @@ pub use self::activation::{
 };
 pub use self::command::{OperatorCommand, RollbackOptions};
 pub use self::device::{DeviceInput, DeviceKey, DeviceRecord, DeviceReport};
-pub use self::effect::{Effect, LearnedFacts, MembershipRecord, PeerBan, SaveItem, SecurityFloor, StoreEffect};
+pub use self::effect::{
+    Effect, LearnedFacts, MembershipRecord, PeerBan, RevokedMachineRecord, SaveItem, SecurityFloor, StoreEffect,
+};
 pub use self::event::{EventKind, HistoryRow, NodeEvent};
 pub use self::input::{Input, LeaseStatus, Now, SavedState};
 pub use self::install::{

@@ -108,6 +108,8 @@ struct KnownPeer {
     replaced_by: Option<PeerId>,
     /// The peer's instances ([`Hello::instance`]) and where each was seen, the newest last.
     instances: Vec<(u64, String)>,
+    /// Instances that are clones, and have not been told so yet.
+    clones: Vec<u64>,
 }
 
 impl KnownPeer {
@@ -169,24 +171,34 @@ impl PeerManager {
 
     /// Detects two running machines that share one peer id, and returns a description of the other machine, if any.
     /// `instance` identifies a process start and is recorded: an old instance that returns after a newer one reveals a
-    /// duplicate. A duplicate's instance is then forgotten, because it takes a new identity when notified. Seeds keep
-    /// both identity and record.
+    /// duplicate. The newer one is the clone, and is reported once, when it connects again. Of two seeds, which keep
+    /// their identity, the one that returns is reported.
     pub(crate) fn detect_duplicate(&mut self, peer: &PeerId, instance: u64) -> Option<String> {
         let (known, session) = (self.known.get_mut(peer)?, self.sessions.get(peer)?);
         let (last, other) = known.instances.last().cloned().unzip();
         if last == Some(instance) {
             return None;
         }
-        let before = known.instances.len();
-        known.instances.retain(|(seen, _)| *seen != instance);
-        let is_back = known.instances.len() < before;
-        if !is_back || session.member.standing == Standing::Seed {
-            if known.instances.len() == MAX_INSTANCES {
-                known.instances.remove(0);
-            }
-            known.instances.push((instance, session.describe()));
+        let position = known.instances.iter().position(|(seen, _)| *seen == instance);
+        let is_seed = session.member.standing == Standing::Seed;
+        if let Some(at) = known.clones.iter().position(|clone| *clone == instance) {
+            known.clones.remove(at);
+            return other;
         }
-        other.filter(|_| is_back)
+        if let Some(position) = position {
+            let later: Vec<_> = known.instances.drain(position..).skip(1).collect();
+            if is_seed {
+                known.instances.extend(later);
+            } else {
+                known.clones.extend(later.into_iter().map(|(clone, _)| clone));
+                known.clones.drain(..known.clones.len().saturating_sub(MAX_INSTANCES));
+            }
+        }
+        if known.instances.len() == MAX_INSTANCES {
+            known.instances.remove(0);
+        }
+        known.instances.push((instance, session.describe()));
+        other.filter(|_| position.is_some() && is_seed)
     }
 
     /// Sets this node's role, and whether it has a grant to prove it. A member without a grant dials only the peers of

@@ -9,6 +9,7 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::names::Product;
 
 use super::{CommandError, ExitCode, GlobalArgs, Output, api};
+use crate::control::members::GuestsRequest;
 use crate::control::messages::ApiRequest;
 use crate::control::views::Schema;
 use crate::platform::access;
@@ -54,7 +55,7 @@ pub(super) fn create(data_dir: &Path, args: InitArgs, output: &mut Output) -> Re
     }
     let view = access::as_owner(data_dir, || create_repository(data_dir, products))?;
     if guests {
-        let request = ApiRequest::Guests { admitted: true };
+        let request = ApiRequest::Guests(GuestsRequest::all());
         api::call_offline(data_dir, request, Vec::new(), None, output)?;
     }
     Ok(view)

@@ -5,7 +5,7 @@ use clap::Subcommand;
 use super::output::printable;
 use super::publisher::open_key;
 use super::{CommandError, ExitCode, GlobalArgs, Output, absolute, api};
-use crate::control::members::{RevokeRequest, TicketRequest, TokenRequest};
+use crate::control::members::{GuestsRequest, RevokeRequest, TicketRequest, TokenRequest};
 use crate::control::messages::ApiRequest;
 use crate::control::results::{ClosedTicket, GuestsView, RevokeView, TicketView, TokenView};
 
@@ -14,9 +14,9 @@ const MAX_LISTED: usize = 10;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum GuestsCommand {
-    /// Allow guests: everybody can download all releases. Guests share them with each other, and do not count in
+    /// Allow guests: everybody can download these products. Guests share them with each other, and do not count in
     /// rollouts
-    On,
+    On(GuestsRequest),
     /// Admit only enrolled machines (members)
     Off,
 }
@@ -62,7 +62,8 @@ pub(crate) fn guests(
     global: &GlobalArgs,
     output: &mut Output,
 ) -> Result<ExitCode, CommandError> {
-    let request = ApiRequest::Guests { admitted: matches!(command, GuestsCommand::On) };
+    let request = if let GuestsCommand::On(request) = command { request.clone() } else { GuestsRequest::default() };
+    let request = ApiRequest::Guests(request);
     let response = api::call_or_start::<GuestsView>(&global.data_dir()?, request, Vec::new(), output)?;
     output.print(&response.view, |view, _| {
         let text = if view.admitted {
@@ -86,10 +87,18 @@ pub(crate) fn revoke(
         *key = absolute(key)?;
         files.extend(open_key(key)?);
     }
-    let keeps_machines = request.keep_machines;
+    let (keeps_machines, is_undo, is_preview) =
+        (request.keep_machines, request.undo, request.unconfirmed && !request.yes);
     let view: RevokeView = api::call_or_start(&global.data_dir()?, ApiRequest::Revoke(request), files, output)?.view;
     if output.is_json() {
         output.json(&view)?;
+    } else if is_undo {
+        view.undone.iter().try_for_each(|revocation| output.line(printable(revocation)))?;
+        output.note(if is_preview {
+            "nothing was changed; --yes undoes all of these"
+        } else {
+            "undone; the machines return when they next connect"
+        });
     } else {
         print_revocation(&view, keeps_machines, output)?;
     }

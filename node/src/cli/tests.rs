@@ -197,7 +197,7 @@ fn membership_arguments_become_the_matching_request() {
     assert_eq!(asked("revoke --ticket acme --keep-machines"), ApiRequest::Revoke(posted));
     let token = TokenRequest { name: label("till-7"), products: editor, valid_for_s: year };
     assert_eq!(asked("token till-7 --only editor --for 1y"), ApiRequest::Token(token));
-    assert_eq!(asked("guests on"), ApiRequest::Guests { admitted: true });
+    assert_eq!(asked("guests on --all"), ApiRequest::Guests(crate::control::members::GuestsRequest::all()));
     for bad in [
         "revoke",
         "revoke pc-7 --ticket acme",

@@ -50,6 +50,9 @@ pub(crate) struct AdmissionResponse {
     pub grant: Option<Signed>,
     /// The encrypted artifact key. `None` if this node has no such key, or the machine may not download the product.
     key: Option<String>,
+    /// The seed's signature of that key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub voucher: Option<Signed>,
 }
 
 /// A signed request, and the private key that decrypts its response.
@@ -77,7 +80,7 @@ impl AdmissionRequest {
     }
 
     pub(crate) fn respond(&self, grant: Option<Signed>, key: Option<ArtifactKey>) -> AdmissionResponse {
-        AdmissionResponse { grant, key: key.and_then(|key| self.encrypt(&key)) }
+        AdmissionResponse { grant, key: key.and_then(|key| self.encrypt(&key)), voucher: None }
     }
 
     fn encrypt(&self, ArtifactKey(key): &ArtifactKey) -> Option<String> {

@@ -46,12 +46,37 @@ pub struct TicketRequest {
     pub web_seeds: Vec<WebSeedUrl>,
 }
 
+/// The products that everybody may fetch without a ticket.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Args, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct GuestsRequest {
+    /// Whether guests get anything.
+    #[arg(skip = true)]
+    pub admitted: bool,
+    /// Open only this product; repeatable
+    #[arg(long = "only", value_name = "PRODUCT")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub products: Vec<Product>,
+    /// Open every product, also those that are added later. Needed if there are several
+    #[arg(long, conflicts_with = "products")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub all: bool,
+}
+
+impl GuestsRequest {
+    /// Opens every product.
+    pub fn all() -> Self {
+        Self { admitted: true, products: Vec::new(), all: true }
+    }
+}
+
 /// The machines or the ticket to revoke.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Args, Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 #[serde(default, deny_unknown_fields)]
 pub struct RevokeRequest {
     /// The name of a machine, its id, or the last 8 characters of the id
-    #[arg(value_name = "MACHINE", required_unless_present = "ticket")]
+    #[arg(value_name = "MACHINE", required_unless_present_any = ["ticket", "unconfirmed"])]
     pub machines: Vec<String>,
     /// Do not revoke the tickets that these machines enrolled with
     #[arg(long, conflicts_with = "ticket")]
@@ -63,6 +88,18 @@ pub struct RevokeRequest {
     /// name stay valid
     #[arg(long, requires = "ticket", conflicts_with = "machines")]
     pub keep_machines: bool,
+    /// Undo the revocation of these machines or this ticket, at the seed
+    #[arg(long, conflicts_with_all = ["keep_ticket", "keep_machines", "key"])]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub undo: bool,
+    /// With --undo: list the revocations that were not made at this seed, such as those of a thief
+    #[arg(long, requires = "undo", conflicts_with_all = ["machines", "ticket"])]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub unconfirmed: bool,
+    /// With --unconfirmed: undo them all
+    #[arg(long, requires = "unconfirmed")]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub yes: bool,
     /// A private key of the role `members`. Needed to revoke from a machine other than the seed
     #[arg(long, value_name = "FILE")]
     pub key: Option<PathBuf>,

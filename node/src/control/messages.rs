@@ -16,7 +16,7 @@ pub use super::error::ErrorBody;
 pub(crate) use super::error::ErrorCode;
 use super::fleet::{FleetRequest, FleetView};
 use super::gc::GcView;
-use super::members::{RevokeRequest, TicketRequest, TokenRequest};
+use super::members::{GuestsRequest, RevokeRequest, TicketRequest, TokenRequest};
 use super::results::{
     ApplyView, FetchView, GuestsView, HoldView, InstallView, PublishView, RetireView, RevokeView, TestAlarmView,
     TicketView, TokenView, VerifyView,
@@ -119,7 +119,7 @@ pub enum ApiRequest {
     /// Creates a token. Only on a seed. Returns `ApiResponse::Token`.
     Token(TokenRequest),
     /// Sets whether everybody may fetch, without a ticket. Only on a seed. Returns `ApiResponse::Guests`.
-    Guests { admitted: bool },
+    Guests(GuestsRequest),
     /// Lifts the ban of a peer. Returns `ApiResponse::Peers`.
     Unban { peer: String },
     /// Tells the node to trust its clock, even though signed metadata is dated later than the clock shows. Returns

@@ -105,6 +105,9 @@ pub(crate) struct RevokeView {
     /// The revoked machines that this node knows of.
     pub machines: Vec<RevokedMachine>,
     pub tickets: Vec<ClosedTicket>,
+    /// For an undo: a description of each revocation, which was undone or would be.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub undone: Vec<String>,
     pub warnings: Vec<String>,
 }
 

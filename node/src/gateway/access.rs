@@ -47,7 +47,8 @@ impl HttpCaller {
         let claims = token.and_then(|token| repository.token_claims(&token));
         Self {
             is_local: ip.is_loopback() && !is_proxied(request),
-            is_guest: repository.admits_guests(),
+            is_guest: repository.admits_guests()
+                || product_of(request.uri()).is_some_and(|product| repository.is_guest_product(&product)),
             path_token: path_token.filter(|_| claims.is_some()),
             claims,
         }

@@ -127,6 +127,10 @@ impl ServedRepository for FakeRepository {
         Box::pin(ready(feedback.action == feeds::hawkbit::action_id("1.1.0", &Digest::of(BODY), 0)))
     }
 
+    fn is_guest_product(&self, product: &Product) -> bool {
+        product.as_str() == "free"
+    }
+
     fn admits_guests(&self) -> bool {
         self.admits_guests
     }

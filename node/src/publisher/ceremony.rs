@@ -392,7 +392,7 @@ mod tests {
     fn a_new_key_of_the_members_role_takes_effect_and_keeps_its_content() {
         let directory = tempfile::tempdir().expect("a directory");
         let (keys, made) = repository(directory.path());
-        let open = publisher::set_guest_access(true, &view(&made.signed), &keys, now()).expect("signed");
+        let open = publisher::set_guest_access(true, [].into(), &view(&made.signed), &keys, now()).expect("signed");
         let new = keys.generate("members-2", None).expect("made").public();
         let change = rotation(&open.trusted, &RoleName::members(), new.clone(), &[]).expect("one key");
         let signed = apply_change(&change, &open, &keys);

@@ -106,7 +106,7 @@ impl WebSeedClient {
             ));
         };
         let (backend, id) = (Arc::clone(&self.backend), self.id.clone());
-        blocking(move || backend.receive_key(&id, &artifact, key)).await;
+        blocking(move || backend.receive_key(&id, &artifact, key, admission.voucher)).await;
         Some(Ok(()))
     }
 }

@@ -133,7 +133,7 @@ impl WebSeedBackend for FakeBackend {
         keys::key_request(*artifact)
     }
 
-    fn receive_key(&self, _: &PeerId, _: &Digest, key: ArtifactKey) {
+    fn receive_key(&self, _: &PeerId, _: &Digest, key: ArtifactKey, _: Option<Signed>) {
         lock(&self.keys).push(key);
     }
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use super::{Credential, Grant, Holder, Refusal, Revoked, Signed, Standing, Terms};
 use crate::digest::Digest;
 use crate::key::{PublicKey, SigningKey};
+use crate::names::Product;
 use crate::peer::PeerId;
 use crate::time::UtcTime;
 
@@ -26,8 +27,8 @@ pub struct Door {
     pub standing: Standing,
     /// What it shows.
     pub credential: Credential,
-    /// Seeds that its ticket names. They are believed without a grant: the keys may have been replaced meanwhile, and this
-    /// node learns of that from a seed.
+    /// The seeds of the access list, or of the ticket until there is a list. They are believed without a grant: the keys
+    /// may have been replaced meanwhile, and this node learns of that from a seed.
     pub seeds: BTreeSet<PeerId>,
     pub revoked: Arc<Revoked>,
     /// On a seed.
@@ -99,8 +100,10 @@ impl Door {
         // Who comes with another ticket gets what that one permits.
         let has_another = |grant: &Grant| matches!(&redeemed, Some(Ok(terms)) if *terms != grant.terms);
         let is_valid = |grant: &&Grant| !is_ended && !grant.is_over(now) && !has_another(grant);
-        if let Some(grant) = grant.as_ref().filter(is_valid) {
-            return self.meets(Member::new(grant.standing, Some(grant.clone()), false));
+        if let Some(grant) =
+            grant.as_ref().filter(is_valid).filter(|grant| !self.revoked.supersedes(peer, grant.serial))
+        {
+            return self.meets(Member::new(self.standing_of(peer, grant), Some(grant.clone()), false));
         }
         if self.seeds.contains(peer) {
             return Ok(Member::seed());
@@ -119,8 +122,29 @@ impl Door {
         match grant {
             Some(_) if is_ended => Err(Refusal::Revoked),
             Some(_) => Err(Refusal::Expired),
-            None if self.admits_guests => self.meets(Member::guest()),
+            None if self.admits_any_guest() => self.meets(Member::guest()),
             None => Err(Refusal::Unknown),
+        }
+    }
+
+    /// The role of a node with a valid grant. A seed that the access list does not name counts as a member, so that it
+    /// can deliver the list that names it. A seed recognises another by its grant, to warn of it.
+    pub fn standing_of(&self, peer: &PeerId, grant: &Grant) -> Standing {
+        let is_unlisted = !self.revoked.list().seeds.is_empty() && !self.seeds.contains(peer);
+        if is_unlisted && self.standing != Standing::Seed { Standing::Member } else { grant.standing }
+    }
+
+    /// Whether guests may fetch some product, or all.
+    pub fn admits_any_guest(&self) -> bool {
+        self.admits_guests || !self.revoked.list().guests.is_empty()
+    }
+
+    /// The products that an admitted node may fetch; empty for all.
+    pub fn products_of(&self, member: &Member) -> BTreeSet<Product> {
+        match &member.grant {
+            Some(grant) => grant.terms.machine_products(),
+            None if member.standing == Standing::Guest && !self.admits_guests => self.revoked.list().guests.clone(),
+            None => BTreeSet::new(),
         }
     }
 
@@ -311,7 +335,7 @@ mod tests {
     #[test]
     fn a_token_ends_with_its_time_and_with_its_name() {
         let mut door = door(Standing::Member);
-        let grant = Grant { standing: Standing::Member, terms: terms(0), expires: Some(at(10)) };
+        let grant = Grant { standing: Standing::Member, terms: terms(0), expires: Some(at(10)), serial: 0 };
         let token = grant.sign(Holder::Bearer, &repository(), &key(1));
         assert_eq!([9, 10].map(|now| door.terms(&token, at(now))), [Some(terms(0)), None]);
         let of_machine = grant.sign(Holder::Machine(&peer(1)), &repository(), &key(1));

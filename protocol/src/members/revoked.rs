@@ -1,22 +1,26 @@
-//! Machines and tickets that were shut out. Every node keeps all of it for ever, and passes it on.
+//! Revocations: the hashes in the access list, and the notices that nodes gossip.
 //!
-//! Each entry is signed by itself and entries are only added, so that lists from several signers can be joined in any
-//! order, while the seed is up or down. No clock can let anybody back in.
+//! A notice is signed by itself, so it works within a second and without the seed. The seed adds each one to the access
+//! list, which also reaches nodes that have no sessions. A node refuses whatever is in either.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Signed, Terms};
+use super::{AccessHash, AccessList, Signed, Terms};
 use crate::digest::Digest;
 use crate::key::{PublicKey, SigningKey};
 use crate::node_status::Label;
 use crate::peer::PeerId;
 use crate::time::UtcTime;
 
-/// What is shut out.
+/// Number of a name's earliest tickets that one notice adds to the access list. Bounds what a thief's number costs.
+const MAX_LISTED_NUMBERS: u32 = 256;
+
+/// The subject of a revocation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ShutOut {
@@ -25,17 +29,45 @@ pub enum ShutOut {
     Ticket {
         name: Label,
         number: u32,
-        /// The machines that came with them, too.
+        /// Whether the grants of their machines end, too.
         with_machines: bool,
     },
-    /// The ticket for one machine that has this number. A seed from a backup would not know that it is used up.
+    /// The single-use ticket with this id. A restored seed would not know that it was used.
     Once(u64),
-    /// What only later versions know. It has no effect here, and is kept and passed on like the others.
+    /// The grants of a machine with this serial number, because the machine has enrolled with another ticket.
+    Grant {
+        peer: PeerId,
+        serial: u32,
+    },
+    /// A kind that only later versions know. Such a notice is dropped.
     #[serde(untagged)]
     Later(Value),
 }
 
-/// An entry of the list.
+fn ticket_hash(repository: &Digest, name: &str, number: u32, with_machines: bool) -> AccessHash {
+    AccessHash::of(repository, format_args!("ticket {number} {with_machines} {name}"))
+}
+
+impl ShutOut {
+    /// The entries that stand for this in an access list.
+    pub fn hashes(&self, repository: &Digest) -> Vec<AccessHash> {
+        match self {
+            Self::Machine(peer) => vec![AccessHash::of(repository, format_args!("machine {peer}"))],
+            Self::Ticket { name, number, with_machines } => {
+                let numbers = (0..MAX_LISTED_NUMBERS.min(*number)).chain([*number]);
+                let kinds = numbers.flat_map(|number| [(number, false), (number, *with_machines)]);
+                kinds
+                    .map(|(number, with_machines)| ticket_hash(repository, name.as_str(), number, with_machines))
+                    .collect()
+            }
+            Self::Once(id) => vec![AccessHash::of(repository, format_args!("once {id}"))],
+            Self::Grant { peer, serial } => vec![AccessHash::of(repository, format_args!("grant {serial} {peer}"))],
+            Self::Later(_) => Vec::new(),
+        }
+    }
+}
+
+/// The statement of a revocation notice.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revocation {
     pub shut_out: ShutOut,
@@ -49,94 +81,174 @@ impl Revocation {
         Signed::new(REVOCATION, repository, "all", self, key)
     }
 
+    /// The statement in a notice, if one of `keys` has signed it.
     pub fn open(signed: &Signed, repository: &Digest, keys: &[PublicKey]) -> Option<Self> {
         signed.open(REVOCATION, repository, "all", keys)
     }
+
+    /// Identifies the statement, whichever key signs it.
+    pub fn id(&self, repository: &Digest) -> AccessHash {
+        AccessHash::of(repository, format_args!("notice {}", serde_json::to_string(self).expect("plain data")))
+    }
 }
 
-/// How far the tickets of a name are closed.
+/// The extent to which the tickets of a name are revoked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Closed {
-    /// The number of the next ticket: all before it let nobody in.
+    /// The number of the next ticket: all before it admit no machine.
     pub next: u32,
     /// Grants of tickets with a lower number are not valid any more.
     pub ended: u32,
 }
 
-/// All that was shut out.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+/// Everything that a node knows to be revoked.
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Revoked {
-    machines: BTreeSet<PeerId>,
+    repository: Digest,
+    list: Arc<AccessList>,
+    notices: BTreeMap<Signed, Revocation>,
+    /// The hashes of all notices.
+    noticed: BTreeSet<AccessHash>,
+    /// The tickets that notices name, also with numbers beyond `MAX_LISTED_NUMBERS`.
     tickets: BTreeMap<Label, Closed>,
-    once: BTreeSet<u64>,
-    signed: BTreeSet<Signed>,
+    /// Number of notices that the list lacks.
+    unlisted: usize,
+}
+
+impl Default for Revoked {
+    fn default() -> Self {
+        Self::new(Digest::ZERO, Arc::default())
+    }
 }
 
 impl Revoked {
-    /// Adds an entry whose signature was checked; false if it is there already.
-    pub fn add(&mut self, signed: Signed, entry: Revocation) -> bool {
-        match entry.shut_out {
-            ShutOut::Machine(peer) => _ = self.machines.insert(peer),
-            ShutOut::Ticket { name, number, with_machines } => {
-                let closed = self.tickets.entry(name).or_default();
-                let next = number.saturating_add(1);
-                closed.next = closed.next.max(next);
-                closed.ended = closed.ended.max(if with_machines { next } else { 0 });
-            }
-            ShutOut::Once(once) => _ = self.once.insert(once),
-            ShutOut::Later(_) => {}
+    /// The revocations of an access list, without notices.
+    pub fn new(repository: Digest, list: Arc<AccessList>) -> Self {
+        Self {
+            repository,
+            list,
+            notices: BTreeMap::new(),
+            noticed: BTreeSet::new(),
+            tickets: BTreeMap::new(),
+            unlisted: 0,
         }
-        self.signed.insert(signed)
+    }
+
+    pub fn list(&self) -> &Arc<AccessList> {
+        &self.list
+    }
+
+    /// Whether the access list has all that a notice revokes.
+    pub fn is_listed(&self, notice: &Revocation) -> bool {
+        notice.shut_out.hashes(&self.repository).iter().all(|hash| self.list.revoked.0.contains(hash))
+    }
+
+    /// The number of notices that the access list lacks.
+    pub fn unlisted(&self) -> usize {
+        self.unlisted
+    }
+
+    /// Adds a notice whose signature was verified. Returns false if it is known already, or of an unknown kind.
+    pub fn add(&mut self, signed: Signed, notice: Revocation) -> bool {
+        if matches!(notice.shut_out, ShutOut::Later(_)) || self.has(&signed) {
+            return false;
+        }
+        if let ShutOut::Ticket { name, number, with_machines } = &notice.shut_out {
+            let closed = self.tickets.entry(name.clone()).or_default();
+            let next = number.saturating_add(1);
+            closed.next = closed.next.max(next);
+            closed.ended = closed.ended.max(if *with_machines { next } else { 0 });
+        }
+        self.unlisted += usize::from(!self.is_listed(&notice));
+        self.noticed.extend(notice.shut_out.hashes(&self.repository));
+        self.notices.insert(signed, notice).is_none()
+    }
+
+    /// The hashes of all notices.
+    pub fn noticed(&self) -> &BTreeSet<AccessHash> {
+        &self.noticed
+    }
+
+    fn contains(&self, hash: &AccessHash) -> bool {
+        self.noticed.contains(hash) || self.list.revoked.0.contains(hash)
+    }
+
+    fn revokes(&self, target: &ShutOut) -> bool {
+        target.hashes(&self.repository).iter().all(|hash| self.contains(hash))
+    }
+
+    fn is_empty(&self) -> bool {
+        self.notices.is_empty() && self.list.revoked.0.is_empty()
     }
 
     pub fn has_machine(&self, peer: &PeerId) -> bool {
-        self.machines.contains(peer)
+        !self.is_empty() && self.revokes(&ShutOut::Machine(peer.clone()))
     }
 
-    /// Machines that were shut out by themselves.
-    pub fn machines(&self) -> &BTreeSet<PeerId> {
-        &self.machines
+    /// Whether a machine's grants with this serial number are superseded.
+    pub fn supersedes(&self, peer: &PeerId, serial: u32) -> bool {
+        !self.is_empty() && self.revokes(&ShutOut::Grant { peer: peer.clone(), serial })
     }
 
-    /// Whether a ticket lets nobody in any more.
+    /// The lowest serial number of a machine's grants that is not superseded.
+    pub fn valid_serial(&self, peer: &PeerId) -> u32 {
+        (0..u32::MAX).find(|serial| !self.supersedes(peer, *serial)).unwrap_or(u32::MAX)
+    }
+
+    fn has_ticket(&self, name: &str, number: u32, with_machines: bool) -> bool {
+        let closed = self.tickets.get(name).copied().unwrap_or_default();
+        number < if with_machines { closed.ended } else { closed.next }
+            || !self.is_empty() && self.contains(&ticket_hash(&self.repository, name, number, with_machines))
+    }
+
+    /// Whether a ticket admits no further machine.
     pub fn closes(&self, terms: &Terms) -> bool {
-        terms.number < self.closed(terms.ticket.as_str()).next
-            || terms.once.is_some_and(|once| self.once.contains(&once))
+        self.has_ticket(terms.ticket.as_str(), terms.number, false)
+            || terms.once.is_some_and(|id| self.revokes(&ShutOut::Once(id)))
     }
 
-    /// Whether a grant, or a token, with these terms is not valid any more because of its ticket.
+    /// Whether a grant or a token with these claims has ended with its ticket.
     pub fn ends(&self, terms: &Terms) -> bool {
-        terms.number < self.closed(terms.ticket.as_str()).ended
+        self.has_ticket(terms.ticket.as_str(), terms.number, true)
     }
 
-    /// Whether a machine was shut out, itself or with the ticket by which it came.
+    /// Whether a machine is revoked, itself or with its ticket.
     pub fn shuts_out(&self, peer: &PeerId, terms: Option<&Terms>) -> bool {
         self.has_machine(peer) || terms.is_some_and(|terms| self.ends(terms))
     }
 
     pub fn closed(&self, ticket: &str) -> Closed {
-        self.tickets.get(ticket).copied().unwrap_or_default()
+        let known = self.tickets.get(ticket).copied().unwrap_or_default();
+        let first_valid = |from: u32, with_machines| {
+            (from..u32::MAX).find(|number| !self.has_ticket(ticket, *number, with_machines)).unwrap_or(u32::MAX)
+        };
+        Closed { next: first_valid(known.next, false), ended: first_valid(known.ended, true) }
     }
 
-    /// Whether an entry is there.
+    /// Whether this very notice is known.
     pub fn has(&self, signed: &Signed) -> bool {
-        self.signed.contains(signed)
+        self.notices.contains_key(signed)
     }
 
-    /// Every entry, as it was signed.
+    /// Every notice, with its statement.
+    pub fn notices(&self) -> &BTreeMap<Signed, Revocation> {
+        &self.notices
+    }
+
+    /// Every notice, as it was signed.
     pub fn signed(&self) -> impl Iterator<Item = &Signed> {
-        self.signed.iter()
+        self.notices.keys()
     }
 
-    /// Those that come after one of them; with none, every entry.
+    /// The notices after `last`; all if that is `None`.
     pub fn signed_after(&self, last: Option<&Signed>) -> impl Iterator<Item = &Signed> {
         let from = last.map_or(Bound::Unbounded, Bound::Excluded);
-        self.signed.range::<Signed, _>((from, Bound::Unbounded))
+        self.notices.range::<Signed, _>((from, Bound::Unbounded)).map(|(signed, _)| signed)
     }
 
-    /// The same for two nodes that know the same.
+    /// A checksum that is equal on two nodes with the same notices.
     pub fn digest(&self) -> u64 {
-        let all: Vec<u8> = self.signed.iter().flat_map(|signed| signed.as_str().bytes()).collect();
+        let all: Vec<u8> = self.signed().flat_map(|signed| signed.as_str().bytes()).collect();
         Digest::of(&all).prefix_u64()
     }
 }
@@ -180,12 +292,28 @@ mod tests {
     }
 
     #[test]
-    fn what_a_later_version_shuts_out_is_kept_as_it_was_signed() {
+    fn the_access_list_alone_revokes_what_its_notices_did() {
+        let (name, peer): (Label, _) = ("acme".parse().expect("a name"), PeerId::from_bytes(&[7; 4]).expect("an id"));
+        let mut noticed = Revoked::default();
+        add(&mut noticed, ShutOut::Ticket { name: name.clone(), number: 1, with_machines: true }, 0);
+        add(&mut noticed, ShutOut::Ticket { name: name.clone(), number: 2, with_machines: false }, 0);
+        add(&mut noticed, ShutOut::Machine(peer.clone()), 0);
+        add(&mut noticed, ShutOut::Grant { peer: peer.clone(), serial: 0 }, 0);
+        let list =
+            AccessList { revoked: crate::members::AccessHashes(noticed.noticed().clone()), ..AccessList::default() };
+        for revoked in [&noticed, &Revoked::new(Digest::ZERO, Arc::new(list))] {
+            assert_eq!(revoked.closed("acme"), Closed { next: 3, ended: 2 });
+            assert_eq!([0, 1, 2].map(|number| revoked.ends(&Terms::new(name.clone(), number))), [true, true, false]);
+            assert_eq!((revoked.has_machine(&peer), revoked.valid_serial(&peer)), (true, 1));
+        }
+    }
+
+    #[test]
+    fn a_notice_of_an_unknown_kind_is_read_and_dropped() {
         let later = r#"{"site":"berlin"}"#;
         let mut revoked = Revoked::default();
-        assert!(add(&mut revoked, serde_json::from_str(later).expect("understood as such"), 0));
-        assert_eq!(revoked.signed().count(), 1);
-        // Once a key was replaced, a seed signs it again.
+        assert!(!add(&mut revoked, serde_json::from_str(later).expect("understood as such"), 0));
+        assert_eq!(revoked.signed().count(), 0);
         let known = r#"{"ticket":{"name":"acme","number":1,"with_machines":true}}"#;
         for text in [later, known] {
             let shut_out: ShutOut = serde_json::from_str(text).expect("understood");

@@ -41,7 +41,7 @@ fn control() -> impl Strategy<Value = ControlMessage> {
         proptest::collection::vec(Just("e30.AA".parse().expect("a signed text")), 0..9)
             .prop_map(ControlMessage::Revoked),
         (any::<[u8; 32]>(), any::<[u8; 32]>()).prop_map(|(artifact, key)| {
-            ControlMessage::ArtifactKey { artifact: artifact.into(), key: ArtifactKey(key) }
+            ControlMessage::ArtifactKey { artifact: artifact.into(), key: ArtifactKey(key), voucher: None }
         }),
         ".{0,60}".prop_map(|by| ControlMessage::IdentityInUse { by }),
         (any::<u64>(), any::<bool>()).prop_map(|(minor, has_begun)| ControlMessage::AskTurn {

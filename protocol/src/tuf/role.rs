@@ -4,6 +4,7 @@
 //! not possible from outside: [`Role`] is sealed, and only the signature check calls it.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use semver::Version;
 use serde_json::{Map, Value};
@@ -14,6 +15,7 @@ use crate::key::{KeyId, PublicKey};
 use crate::limits::{
     MAX_ANCESTORS, MAX_ROOT_BYTES, MAX_SNAPSHOT_BYTES, MAX_TARGET_PATH_BYTES, MAX_TARGETS_BYTES, MAX_TIMESTAMP_BYTES,
 };
+use crate::members::AccessList;
 use crate::names::{Product, parse_version};
 use crate::time::UtcTime;
 
@@ -345,6 +347,8 @@ pub struct Targets {
     pub security_floor: BTreeMap<Product, Version>,
     /// Whether guests may download without a ticket. Ignored except in the role `members`.
     pub admits_guests: bool,
+    /// The access list. Ignored except in the role `members`.
+    pub access: Arc<AccessList>,
     /// Fields that this version does not know.
     pub other: BTreeMap<String, Value>,
 }
@@ -353,7 +357,16 @@ impl Targets {
     /// A role without targets or delegations.
     pub fn new(version: u64, expires: UtcTime) -> Self {
         let (targets, security_floor, other) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        Self { version, expires, targets, delegations: None, security_floor, admits_guests: false, other }
+        Self {
+            version,
+            expires,
+            targets,
+            delegations: None,
+            security_floor,
+            admits_guests: false,
+            access: Arc::default(),
+            other,
+        }
     }
 }
 
@@ -364,6 +377,8 @@ struct UpdraftFields {
     security_floor: BTreeMap<Product, String>,
     #[serde(default, skip_serializing_if = "is_default")]
     admits_guests: bool,
+    #[serde(default, skip_serializing_if = "is_default")]
+    access: AccessList,
     /// Fields that this version does not know; [`Targets::other`] keeps them under the key `updraft`. A flattened field
     /// also stops serde from accepting a JSON array in place of an object.
     #[serde(flatten)]
@@ -388,6 +403,7 @@ impl SignedPart for Targets {
             delegations: fields.optional("delegations")?,
             security_floor,
             admits_guests: updraft.admits_guests,
+            access: Arc::new(updraft.access),
             other: fields.rest(),
         };
         if !updraft.other.is_empty() {
@@ -406,12 +422,15 @@ impl SignedPart for Targets {
         if let Some(delegations) = &self.delegations {
             fields.put("delegations", delegations);
         }
-        if !self.security_floor.is_empty() || self.admits_guests {
+        if !self.security_floor.is_empty() || self.admits_guests || !is_default(&*self.access) {
             let security_floor =
                 self.security_floor.iter().map(|(product, version)| (product.clone(), version.to_string())).collect();
             let other = self.other.get(UPDRAFT).and_then(Value::as_object).cloned().unwrap_or_default();
-            let admits_guests = self.admits_guests;
-            fields.put(UPDRAFT, &UpdraftFields { security_floor, admits_guests, other: other.into_iter().collect() });
+            let (admits_guests, access) = (self.admits_guests, AccessList::clone(&self.access));
+            fields.put(
+                UPDRAFT,
+                &UpdraftFields { security_floor, admits_guests, access, other: other.into_iter().collect() },
+            );
         }
         fields.into_signed()
     }

@@ -74,7 +74,12 @@ impl TrustedMetadata {
         signers.into_iter().flat_map(|signers| signers.keys).map(|(_, key)| key).collect()
     }
 
-    /// Whether guests may download without a ticket.
+    /// The access list; empty if the role `members` has none.
+    pub fn access_list(&self) -> std::sync::Arc<crate::members::AccessList> {
+        self.role(&RoleName::members()).map(|members| members.access.clone()).unwrap_or_default()
+    }
+
+    /// Whether guests may download every product without a ticket.
     pub fn admits_guests(&self) -> bool {
         self.role(&RoleName::members()).is_some_and(|members| members.admits_guests)
     }

@@ -216,6 +216,7 @@ impl VirtualNetwork {
                     self.nodes[index].events.push((at_ms, event));
                 }
                 Effect::Grant { peer, grant } => self.grant(index, &peer, &grant),
+                Effect::SignRevocations(notices) => self.sign_revocations(index, &notices),
                 Effect::SignBrake(brake) => self.sign_brake(index, &brake),
                 Effect::Subscribe { product, channel } => self.subscribe(index, &product, channel),
                 Effect::Journal(line) => self.nodes[index].stored.journal(&line),

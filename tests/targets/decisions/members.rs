@@ -6,6 +6,7 @@ use updraft_simulation::repository::TestRepository;
 use updraft_simulation::repository::members::terms;
 use updraft_simulation::virtual_network::VirtualNetwork;
 
+mod access_list;
 mod keys;
 mod products;
 mod returning_seed;

@@ -1,11 +1,11 @@
-//! Who belongs to the repository: what this node shows others, whom it lets in, and which sessions end.
+//! Membership: the credentials that this node shows, the nodes that it admits, and the sessions that must end.
 //!
-//! The rules are in [`updraft_protocol::members`]. The network shell applies them to new connections, by the [`Door`] that it
-//! is given here. `members/grants.rs` is about who was let in, `members/revocations.rs` about who was shut out.
+//! The rules are in [`updraft_protocol::members`]. The network shell applies them to new connections, by the [`Door`]
+//! that this module gives it. `grants` issues and renews grants, `revocations` gossips notices, and `access_list` has
+//! the seed sign them into the metadata.
 //!
-//! Only what a present key of the role `members` signed has an effect. So after that key was replaced, all grants, tickets
-//! and entries of before are void. Then a seed gives new grants to the machines that it let in itself, as its ledger says.
-//! It removes those from it that are shut out.
+//! Only signatures of a current key of the role `members` count. After a rotation, the seed gives new grants to the
+//! machines in its registry, and the access list keeps the revocations.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,9 +13,11 @@ use std::sync::Arc;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::key::PublicKey;
 use updraft_protocol::members::{
-    Claim, Credential, Door, GRANT_S, Grant, Member, Pass, Refusal, Register, Revoked, Signed, Standing, Terms,
+    AccessList, Claim, Credential, Door, GRANT_S, Grant, Member, Pass, Refusal, Register, Revoked, Signed, Standing,
+    Terms,
 };
 use updraft_protocol::meta::MetaFile;
+use updraft_protocol::names::Product;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::ControlMessage;
 
@@ -24,6 +26,7 @@ use super::Engine;
 use crate::io::{Effect, EventKind, MembershipRecord, Now, StoreEffect, SwarmEffect};
 use crate::peers::{PeerSession, peer_of};
 
+mod access_list;
 mod grants;
 mod revocations;
 #[cfg(test)]
@@ -42,7 +45,7 @@ pub(super) struct Members {
     admits_guests: bool,
     /// When a key of before was replaced.
     replaced_ms: Option<u64>,
-    /// Seeds that the ticket names.
+    /// The seeds of the access list, or of the ticket until there is a list.
     seeds: BTreeSet<PeerId>,
     /// The proof that this node has a ticket.
     claim: Option<Claim>,
@@ -68,6 +71,12 @@ pub(super) struct Members {
     /// The entries changed since they were saved.
     has_unsaved: bool,
     lists: Lists,
+    /// The seed's work on the access list.
+    access: access_list::AccessListState,
+    /// Notices of a key that was replaced, which the access list lacks. The seed may never have heard of them.
+    retired: Vec<Signed>,
+    /// On a seed: the next serial number of each machine whose superseded grants are being revoked.
+    serials: BTreeMap<PeerId, u32>,
     /// What the network shell goes by.
     door: Option<Arc<Door>>,
     /// The standing of this node, and whether it has a valid grant, as [`crate::peers`] knows it.
@@ -99,28 +108,41 @@ impl Engine {
     }
 
     /// The keys that sign grants, revocations and brakes.
-    pub(super) fn members_keys(&self) -> &[PublicKey] {
+    pub fn members_keys(&self) -> &[PublicKey] {
         &self.members.keys
     }
 
+    /// Whether guests may fetch some product, or all.
     pub fn admits_guests(&self) -> bool {
-        self.members.admits_guests
+        self.members.admits_guests || !self.members.revoked.list().guests.is_empty()
     }
 
-    /// Whether somebody with these terms gets an artifact or a patch.
-    pub fn covers(&self, terms: &Terms, artifact: &Digest) -> bool {
+    /// The seeds of the access list, or of the ticket until there is one.
+    pub fn listed_seeds(&self) -> &BTreeSet<PeerId> {
+        &self.members.seeds
+    }
+
+    /// The products that a neighbour may fetch; empty for all.
+    pub(super) fn products_of_peer(&self, peer: &PeerId) -> BTreeSet<Product> {
+        let admitted = self.members.door.as_ref().zip(self.peers.member(peer));
+        admitted.map(|(door, member)| door.products_of(member)).unwrap_or_default()
+    }
+
+    /// Whether an artifact or a patch belongs to one of the `allowed` products; empty allows all.
+    fn covers(&self, allowed: &BTreeSet<Product>, artifact: &Digest) -> bool {
         let mut products = self.catalog.view().into_iter().flat_map(|view| view.products_of(artifact));
-        terms.products.is_empty() || products.any(|product| terms.covers(product))
+        allowed.is_empty() || products.any(|product| allowed.contains(product))
     }
 
     /// Whether a neighbour gets a file that it asks for. Everybody sees the metadata; a piece list belongs to its artifact.
     pub(super) fn may_have_file(&self, peer: &PeerId, file: &MetaFile) -> bool {
         let MetaFile::Manifest { sha256 } = file else { return true };
-        let grant = self.peers.member(peer).and_then(|member| member.grant.as_ref());
-        let Some(Grant { terms, .. }) = grant.filter(|grant| !grant.terms.products.is_empty()) else { return true };
+        let Some(allowed) = Some(self.products_of_peer(peer)).filter(|allowed| !allowed.is_empty()) else {
+            return true;
+        };
         let mut downloads = self.catalog.view().into_iter().flat_map(|view| view.downloads());
         let download = downloads.find(|download| download.manifest.sha256 == *sha256);
-        download.is_some_and(|download| self.covers(terms, &download.sha256))
+        download.is_some_and(|download| self.covers(&allowed, &download.sha256))
     }
 
     /// Notes of which products an artifact is: the metadata says so, or who pushes it.
@@ -146,7 +168,7 @@ impl Engine {
 
     /// Whether the ticket of this node is for an artifact.
     pub(super) fn is_covered(&self, artifact: &Digest) -> bool {
-        self.members.grant.as_ref().is_none_or(|grant| self.covers(&grant.terms, artifact))
+        self.members.grant.as_ref().is_none_or(|grant| self.covers(&grant.terms.machine_products(), artifact))
     }
 
     /// Whether a neighbour came without a ticket. It fetches, and has no say.
@@ -157,16 +179,19 @@ impl Engine {
     /// Goes on with what an earlier run knew. The first effect is the door.
     pub(super) fn restore_members(&mut self, before: MembershipRecord, now: Now) {
         let ticket = self.config.ticket.as_ref();
-        let addresses = ticket.into_iter().flat_map(|ticket| &ticket.addresses);
-        self.members.seeds = addresses.filter_map(|address| peer_of(address)).collect();
         let pass = ticket.and_then(|ticket| ticket.pass.as_ref());
         self.members.claim = pass.map(|pass| pass.claim(&self.config.me));
         self.members.ticket = pass.and_then(Pass::terms);
         self.members.signed = before.grant;
         self.members.used = Arc::new(before.used);
-        (self.members.keys, self.members.admits_guests) = self.members_role();
+        self.members.access =
+            access_list::AccessListState::restore(before.unconfirmed, before.revoked_machines, before.retired_keys);
+        let list;
+        (self.members.keys, self.members.admits_guests, list) = self.members_role();
+        self.members.revoked = Arc::new(Revoked::new(self.config.repository, list));
+        self.find_seeds();
         self.open_grant(now);
-        self.take_entries(before.revoked);
+        self.take_entries(before.revoked, false);
         for brake in before.brakes {
             self.keep_brake(brake);
         }
@@ -177,23 +202,42 @@ impl Engine {
         }
     }
 
-    /// Who signs, and whether guests are admitted.
-    fn members_role(&self) -> (Vec<PublicKey>, bool) {
+    /// Takes the seeds from the access list. The addresses of a ticket are not signed, and count only without one.
+    fn find_seeds(&mut self) {
+        self.members.seeds.clone_from(&self.members.revoked.list().seeds);
+        if self.members.seeds.is_empty() {
+            let addresses = self.config.ticket.iter().flat_map(|ticket| &ticket.addresses);
+            self.members.seeds.extend(addresses.filter_map(|address| peer_of(address)));
+        }
+    }
+
+    /// The keys of the role `members`, whether guests get all products, and the access list.
+    fn members_role(&self) -> (Vec<PublicKey>, bool, Arc<AccessList>) {
         self.catalog.members().unwrap_or_else(|| match &self.config.ticket {
-            Some(ticket) => (vec![PublicKey::ed25519(ticket.members_key)], ticket.pass.is_none()),
-            None => (Vec::new(), false),
+            Some(ticket) => (vec![PublicKey::ed25519(ticket.members_key)], ticket.pass.is_none(), Arc::default()),
+            None => (Vec::new(), false, Arc::default()),
         })
     }
 
     /// Other metadata is in force.
     pub(super) fn follow_members_role(&mut self, now: Now) {
-        let (keys, admits_guests) = self.members_role();
-        self.members.admits_guests = admits_guests;
+        let (keys, admits_guests, list) = self.members_role();
+        let had_all = std::mem::replace(&mut self.members.admits_guests, admits_guests);
+        // A guest's products are fixed for its session.
+        if had_all != admits_guests || list.guests != self.members.revoked.list().guests {
+            let guests = self.peers.sessions().keys().filter(|peer| self.is_guest(peer)).cloned().collect::<Vec<_>>();
+            self.effects.extend(guests.into_iter().map(|peer| SwarmEffect::Disconnect { peer }.into()));
+        }
+        if list != *self.members.revoked.list() {
+            self.follow_access_list(&list, now);
+        }
         let before = std::mem::replace(&mut self.members.keys, keys);
         if before != self.members.keys {
-            let is_gone = |old: &PublicKey| !self.members.keys.iter().any(|key| key.is_same_key(old));
-            if before.iter().any(is_gone) {
+            let is_gone = |old: &&PublicKey| !self.members.keys.iter().any(|key| key.is_same_key(old));
+            let retired: Vec<&PublicKey> = before.iter().filter(is_gone).collect();
+            if !retired.is_empty() {
                 self.members.replaced_ms = Some(now.mono_ms);
+                self.retire_keys(&retired);
             }
             self.open_grant(now);
             self.void_grants();
@@ -207,8 +251,15 @@ impl Engine {
         let members = &self.members;
         let revoked = members.revoked.signed().cloned().collect();
         let brakes = self.brakes.signed().cloned().collect();
-        let membership =
-            MembershipRecord { grant: members.signed.clone(), revoked, used: BTreeMap::clone(&members.used), brakes };
+        let membership = MembershipRecord {
+            grant: members.signed.clone(),
+            revoked,
+            used: BTreeMap::clone(&members.used),
+            brakes,
+            unconfirmed: members.access.unconfirmed.clone(),
+            revoked_machines: members.access.revoked_machines.clone(),
+            retired_keys: members.access.retired_keys.clone(),
+        };
         self.push(StoreEffect::SaveMembership(membership));
     }
 
@@ -254,6 +305,7 @@ impl Engine {
     /// Does what depends on the time. Called with every review.
     pub(super) fn tend_members(&mut self, now: Now) {
         self.await_lists(now);
+        self.expire_retired_keys(now);
         self.go_on_telling();
         self.save_entries();
         if self.config.is_seed {
@@ -270,7 +322,7 @@ impl Engine {
         self.is_revoked(peer) || member.grant.as_ref().is_some_and(|grant| self.members.revoked.ends(&grant.terms))
     }
 
-    /// Whether a machine was shut out. As at the door, nobody can do that to the seeds of the ticket.
+    /// Whether a machine was shut out. As at the door, nobody can do that to a seed.
     fn is_revoked(&self, peer: &PeerId) -> bool {
         self.members.revoked.has_machine(peer) && !self.members.seeds.contains(peer)
     }
@@ -278,10 +330,22 @@ impl Engine {
     /// Ends the sessions that would not begin any more.
     fn end_sessions(&mut self, now: Now) {
         let (time, mut ending) = (self.time_of_grants(now), Vec::new());
+        let (revoked, door) = (&self.members.revoked, self.members.door.as_ref());
         for (peer, PeerSession { member, .. }) in self.peers.sessions() {
             let is_shut_out = self.is_shut_out(peer, member);
-            let is_expired = member.grant.as_ref().is_some_and(|grant| grant.is_over(time));
-            if is_shut_out || is_expired || (member.standing == Standing::Guest && !self.members.admits_guests) {
+            let is_outdated = match &member.grant {
+                Some(grant) => {
+                    grant.is_over(time)
+                        || !member.is_new && revoked.supersedes(peer, grant.serial)
+                        || grant.standing == Standing::Seed
+                            && door.is_some_and(|door| door.standing_of(peer, grant) != member.standing)
+                }
+                None if member.standing == Standing::Seed => {
+                    !revoked.list().seeds.is_empty() && !self.members.seeds.contains(peer)
+                }
+                None => member.standing == Standing::Guest && !self.admits_guests(),
+            };
+            if is_shut_out || is_outdated {
                 ending.push((peer.clone(), is_shut_out));
             }
         }

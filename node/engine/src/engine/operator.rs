@@ -57,6 +57,7 @@ impl Engine {
             OperatorCommand::TrustMetadata => self.trust_metadata()?,
             OperatorCommand::Unban(peer) => self.unban(&peer)?,
             OperatorCommand::ForgetNode(peer) => self.forget_node(&peer)?,
+            OperatorCommand::UndoRevocations(targets) => self.undo_revocations(&targets)?,
             OperatorCommand::EndTurn(peer) => self.end_turn(&peer)?,
             // Skips the second scan that periodic collection waits for.
             OperatorCommand::CollectGarbage => self.remove_artifacts(self.unneeded()),

@@ -78,6 +78,8 @@ pub enum OperatorCommand {
     ForgetNode(PeerId),
     /// End a machine's turn in a rolling update, so that others can install.
     EndTurn(PeerId),
+    /// Undo every revocation of these subjects. Takes effect with the next signature.
+    UndoRevocations(Vec<updraft_protocol::members::ShutOut>),
     /// Remove all artifacts that nothing needs.
     CollectGarbage,
     /// Push a signed role to the seeds, replacing any previous push.

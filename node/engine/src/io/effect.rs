@@ -8,9 +8,10 @@ use serde::{Deserialize, Serialize};
 use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::Manifest;
-use updraft_protocol::members::{ChannelBrake, Grant, Signed};
+use updraft_protocol::members::{AccessHashes, ChannelBrake, Grant, Revocation, Signed, Terms};
 use updraft_protocol::meta::MetaFile;
 use updraft_protocol::names::{Channel, Product};
+use updraft_protocol::node_status::Label;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
 
@@ -70,6 +71,8 @@ pub enum Effect {
     Progress { product: Product, channel: Channel, progress: Box<RolloutProgress> },
     /// Sign a brake with a key of the role `members`. Only on a seed.
     SignBrake(Box<ChannelBrake>),
+    /// Sign these revocation notices with the current key, and respond with `Input::Revoked`.
+    SignRevocations(Vec<Revocation>),
     /// Sign the head again before it gets stale. Only on a seed.
     Resign,
     /// Sign a grant and send it to the machine `peer`. A grant for this seed itself comes back as
@@ -174,6 +177,22 @@ pub struct MembershipRecord {
     /// The newest signed brake of each channel that has one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub brakes: Vec<Signed>,
+    /// On a seed: the ids of the notices that it has not issued itself.
+    #[serde(default)]
+    pub unconfirmed: AccessHashes,
+    /// On a seed: the machines that it had enrolled and that are revoked, so that an undo brings them back.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub revoked_machines: BTreeMap<PeerId, RevokedMachineRecord>,
+    /// On a seed: Ed25519 keys that were replaced while it was alone. Its peers may still have notices of them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub retired_keys: Vec<[u8; 32]>,
+}
+
+/// The part of a machine's record that a seed keeps after a revocation.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RevokedMachineRecord {
+    pub name: Option<Label>,
+    pub terms: Terms,
 }
 
 impl From<StoreEffect> for Effect {

@@ -122,7 +122,9 @@ pub enum EventKind {
     WebSeedFailed,
     /// A machine enrolled with a ticket.
     MemberJoined,
-    /// A machine or a ticket was revoked.
+    /// A machine reports another name than the one with which it enrolled.
+    MemberRenamed,
+    /// A machine or a ticket was revoked, or that was undone.
     MemberRevoked,
     /// The admission of guests was turned on or off.
     GuestsChanged,
@@ -151,6 +153,8 @@ impl EventKind {
                 | Self::KeysChanged
                 | Self::ChannelChanged
                 | Self::MemberJoined
+                | Self::MemberRenamed
+                | Self::IdentityShared
                 | Self::MemberRevoked
                 | Self::GuestsChanged
         ) || self.is_alarm()

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 use updraft_protocol::members::Terms;
 use updraft_protocol::names::{Channel, Product};
-use updraft_protocol::node_status::{ClosedGate, NodeStatus, ProductRecord};
+use updraft_protocol::node_status::{ClosedGate, Label, NodeStatus, ProductRecord};
 use updraft_protocol::time::UtcTime;
 
 /// A seed's record of one node of the fleet.
@@ -29,6 +29,9 @@ pub struct NodeRecord {
     /// Whether an operator has let rolling updates go on without this machine, until it reports good health again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_excused: bool,
+    /// The name with which the machine enrolled, if it has reported another one since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_name: Option<Label>,
     /// The IP address from which the node connected last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<IpAddr>,
@@ -51,6 +54,7 @@ impl NodeRecord {
             is_missed: false,
             is_lost: false,
             is_excused: false,
+            first_name: None,
             address: None,
             status: NodeStatus::default(),
             products: Box::default(),

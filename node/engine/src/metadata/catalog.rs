@@ -11,6 +11,7 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::head::{self, Evidence, EvidenceSummary, HeadVerdict, IgnoreReason, RejectReason};
 use updraft_protocol::key::PublicKey;
 use updraft_protocol::limits::MAX_EVIDENCE;
+use updraft_protocol::members::AccessList;
 use updraft_protocol::meta::MetaFile;
 use updraft_protocol::names::Channel;
 use updraft_protocol::time::UtcTime;
@@ -215,12 +216,12 @@ impl Catalog {
         self.current.as_ref()
     }
 
-    /// The keys of the `members` role, and whether guests are admitted; `None` if that role is not loaded. A new root
+    /// The keys of the `members` role, whether guests get all products, and the access list; `None` if that role is not loaded. A new root
     /// takes effect on these values only once its metadata set is complete.
-    pub(crate) fn members(&self) -> Option<(Vec<PublicKey>, bool)> {
+    pub(crate) fn members(&self) -> Option<(Vec<PublicKey>, bool, Arc<AccessList>)> {
         let mut sets = self.current.iter().map(|view| &view.trusted).chain(&self.previous);
         let complete = sets.find(|trusted| trusted.role(&RoleName::members()).is_some())?;
-        Some((complete.members_keys(), complete.admits_guests()))
+        Some((complete.members_keys(), complete.admits_guests(), complete.access_list()))
     }
 
     fn targets_version(&self) -> Option<u64> {

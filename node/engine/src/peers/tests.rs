@@ -434,9 +434,10 @@ fn two_running_machines_with_one_identity_are_noticed_and_a_restart_is_not() {
         assert_eq!(peers.detect_duplicate(&peer(1), instance), None, "{instance}");
     }
     let other = Some("a machine at /ip4/192.0.2.1/tcp/1".to_owned());
-    assert_eq!(peers.detect_duplicate(&peer(1), 7), other, "it is back, and 9 was here since");
+    assert_eq!(peers.detect_duplicate(&peer(1), 7), None, "the original is back, and keeps the identity");
     assert_eq!(peers.detect_duplicate(&peer(1), 8), other);
-    assert_eq!(peers.detect_duplicate(&peer(1), 9), None, "the others have left: the last one keeps the identity");
+    assert_eq!(peers.detect_duplicate(&peer(1), 9), other);
+    assert_eq!(peers.detect_duplicate(&peer(1), 7), None);
     for instance in 100..100 + 10 * MAX_INSTANCES as u64 {
         assert_eq!(peers.detect_duplicate(&peer(1), instance), None);
     }

@@ -2,13 +2,14 @@
 //!
 //! Pure: the current verified set, the keys and the time come in, signed files come out.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use updraft_protocol::digest::Digest;
 use updraft_protocol::head::{Head, InlineFile};
 use updraft_protocol::key::{PublicKey, SigningKey};
 use updraft_protocol::limits::{FULL_HEAD_BYTES, MAX_HEAD_BYTES};
+use updraft_protocol::members::AccessList;
 use updraft_protocol::meta::MetaFile;
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::rollout::ChannelPolicy;
@@ -155,6 +156,8 @@ pub struct MetadataDraft {
     changed: BTreeMap<RoleName, Targets>,
     /// Every channel file, changed or not, by path.
     channel_files: BTreeMap<String, Arc<Vec<u8>>>,
+    /// The access list that the seed wants signed, if it differs from the signed one.
+    next_access: Option<Arc<AccessList>>,
     now: UtcTime,
 }
 
@@ -186,12 +189,16 @@ impl MetadataDraft {
     fn from_trusted(trusted: &TrustedMetadata, now: UtcTime) -> Self {
         let (base, trusted) = (trusted.clone(), trusted.clone());
         let (adopted, changed, channel_files) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        Self { base, trusted, root: None, adopted, changed, channel_files, now }
+        Self { base, trusted, root: None, adopted, changed, channel_files, next_access: None, now }
     }
 
     /// Creates a draft that starts from the current metadata set `view`.
     pub fn of(view: &CatalogView, now: UtcTime) -> Self {
-        Self { channel_files: view.channel_files.clone(), ..Self::from_trusted(&view.trusted, now) }
+        Self {
+            channel_files: view.channel_files.clone(),
+            next_access: view.next_access.clone(),
+            ..Self::from_trusted(&view.trusted, now)
+        }
     }
 
     /// Adopts the metadata that key holders signed in a ceremony. Online roles whose keys the ceremony changed are
@@ -259,9 +266,13 @@ impl MetadataDraft {
         self.edit(&RoleName::targets(), TARGETS_DAYS).security_floor.insert(product.clone(), floor.clone());
     }
 
-    /// Sets whether guests are admitted, which lets everybody download without a ticket.
-    pub fn admit_guests(&mut self, admits: bool) {
-        self.edit(&RoleName::members(), ONLINE_DAYS).admits_guests = admits;
+    /// Sets what everybody may download without a ticket: `all` products, or only these.
+    pub fn admit_guests(&mut self, all: bool, products: BTreeSet<Product>) {
+        let access = self.next_access.take();
+        let members = self.edit(&RoleName::members(), ONLINE_DAYS);
+        members.admits_guests = all;
+        members.access =
+            Arc::new(AccessList { guests: products, ..AccessList::clone(&access.unwrap_or(members.access.clone())) });
     }
 
     /// Adds the next version of a role's metadata, already signed elsewhere, to the draft without changing its bytes.
@@ -340,6 +351,13 @@ impl MetadataDraft {
     /// raised, or the head would be too large.
     pub fn sign(mut self, keys: &dyn KeySource) -> Result<SignedMetadata, DraftError> {
         self.renew(keys)?;
+        // Every signature carries the revocations so far, so a node that has a release has all earlier ones.
+        let members = RoleName::members();
+        if let Some(access) = self.next_access.take()
+            && self.signers(&members).is_ok_and(|signers| keys.signers(&members, &signers).is_ok())
+        {
+            self.edit(&members, ONLINE_DAYS).access = access;
+        }
         let mut files = Vec::new();
         let expires = self.now.plus_days(SNAPSHOT_DAYS);
         let mut snapshot = match self.base.snapshot() {

@@ -1,31 +1,19 @@
-//! This machine: its name, its identity, its memory, and where a node keeps its data.
+//! This machine: its name, its memory, and where a node keeps its data.
 
 use std::env;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::{access, mounts};
+use super::access;
 
 /// The name that the machine has in its network.
 pub(crate) fn host_name() -> Option<String> {
     fs::read_to_string("/proc/sys/kernel/hostname").ok()
 }
 
-/// A value that differs between machines and survives reboots; `None` where the system has none.
-pub(crate) fn id() -> Option<String> {
-    persistent_id(Path::new("/etc/machine-id"))
-}
-
 /// A value that differs after each boot; `None` where the system has none.
 pub(crate) fn boot_id() -> Option<String> {
     fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()
-}
-
-/// Reads the machine id, unless it is transient: if systemd cannot write the file, as on a read-only root, it mounts
-/// one with a new id at each boot.
-fn persistent_id(file: &Path) -> Option<String> {
-    let is_persistent = mounts::within(&mounts::all().ok()?, file).is_none();
-    fs::read_to_string(file).ok().filter(|_| is_persistent)
 }
 
 /// Returns the memory in bytes that this process can still allocate, within the limits of the machine and of its
@@ -96,27 +84,7 @@ pub(crate) fn data_dir() -> Option<PathBuf> {
 
 #[cfg(test)]
 mod tests {
-    use std::io::{self, Write as _};
-    use std::process::Command;
-
     use super::*;
-
-    #[test]
-    fn an_id_that_is_mounted_for_one_start_is_none() {
-        let scratch = tempfile::tempdir().expect("a temporary directory");
-        let [file, of_this_start] = ["machine-id", "other"].map(|name| scratch.path().join(name));
-        fs::write(&file, "").expect("writable");
-        fs::write(&of_this_start, "f00d\n").expect("writable");
-        assert_eq!(persistent_id(&of_this_start).as_deref(), Some("f00d\n"));
-        let mounted = Command::new("mount").arg("--bind").args([&of_this_start, &file]).output();
-        if !mounted.is_ok_and(|output| output.status.success()) {
-            let _ = writeln!(io::stderr(), "skipped: nothing can be mounted here");
-            return;
-        }
-        let found = persistent_id(&file);
-        let _ = Command::new("umount").arg("-l").arg(&file).output();
-        assert_eq!(found, None);
-    }
 
     #[test]
     fn the_tightest_control_group_counts_and_cached_files_do_not() {

@@ -17,11 +17,6 @@ pub(crate) fn host_name() -> Option<String> {
     name.or_else(|| env::var("COMPUTERNAME").ok()).map(|name| name.to_lowercase())
 }
 
-/// A value that differs between machines and survives reboots.
-pub(crate) fn id() -> Option<String> {
-    LOCAL_MACHINE.open(r"SOFTWARE\Microsoft\Cryptography").ok()?.get_string("MachineGuid").ok()
-}
-
 /// Environment variable with the directory for the data of services.
 const SERVICE_DATA_VARIABLE: &str = "ProgramData";
 /// Environment variable with the directory for the data of the current user.

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use updraft_protocol::digest::Digest;
 use updraft_protocol::key::PublicKey;
-use updraft_protocol::members::{ArtifactKey, Member, Refusal, Signed, Standing};
+use updraft_protocol::members::{Door, Member, Refusal, Signed, Standing};
 use updraft_protocol::peer::PeerId;
 
 use crate::common::admission::{AdmissionRequest, AdmissionResponse};
@@ -14,6 +14,7 @@ use crate::runtime::Runtime;
 use crate::runtime::api::http_backend::HttpBackend;
 use crate::runtime::monitoring::trace;
 use crate::runtime::startup::open::wall_clock;
+use crate::runtime::transfer::artifact_keys::VouchedKey;
 
 impl HttpBackend {
     /// Responds to an admission request, or returns the reason for refusing the machine.
@@ -25,21 +26,24 @@ impl HttpBackend {
         let evaluating = run_blocking(move || {
             let private_keys = |role: &[PublicKey]| members_keys.signing_keys(role).unwrap_or_default();
             let verdict = policy.judge(&request.peer, &request.credential, wall_clock(), &private_keys);
-            verdict.map(|member| (request, member))
+            verdict.map(|member| (request, member, policy))
         });
-        let (request, member) = evaluating.await?;
-        let key = self.key_for(&member, &request.artifact);
+        let (request, member, policy) = evaluating.await?;
+        let (key, voucher) = self.key_for(&policy, &member, &request.artifact).unzip();
         let must_register = is_seed && member.standing == Standing::Member;
         let grant = if must_register { self.register(&request.peer, address, member).await? } else { None };
-        Ok(request.respond(grant, key))
+        let mut response = request.respond(grant, key);
+        response.voucher = voucher.flatten();
+        Ok(response)
     }
 
     /// Returns the encryption key of an artifact, if the member is entitled to the artifact's product.
-    fn key_for(&self, member: &Member, artifact: &Digest) -> Option<ArtifactKey> {
+    fn key_for(&self, policy: &Door, member: &Member, artifact: &Digest) -> Option<VouchedKey> {
         let view = self.view()?;
-        let is_covered = |product| member.grant.as_ref().is_none_or(|grant| grant.terms.covers(product));
-        let is_entitled = member.standing != Standing::Guest && view.products_of(artifact).any(is_covered);
-        self.storage.artifact_keys.get(artifact).filter(|_| is_entitled)
+        let allowed = policy.products_of(member);
+        let is_covered =
+            |product| allowed.contains(product) || allowed.is_empty() && member.standing != Standing::Guest;
+        view.products_of(artifact).any(is_covered).then(|| self.storage.key_to_send(artifact, &policy.keys))?
     }
 
     /// Registers a member at this seed. Returns the member's new grant, or `None` if no new grant is due.

@@ -1,16 +1,21 @@
 //! What a key of the role `members` signs at this node: tickets, tokens, grants, and what is shut out.
 
+use std::collections::BTreeSet;
+
 use updraft_protocol::digest::Digest;
 use updraft_protocol::key::SigningKey;
 use updraft_protocol::members::{ChannelBrake, Grant, Holder, Pass, Revocation, ShutOut, Signed, Standing, Terms};
+use updraft_protocol::names::Product;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::transfer::ControlMessage;
+use updraft_protocol::tuf::RoleName;
 
-use crate::config::NodeRole;
+use crate::control::members::GuestsRequest;
 use crate::control::messages::{ErrorBody, ErrorCode};
 use crate::engine::io::{EventKind, Input, NodeEvent, SwarmEffect};
 use crate::engine::metadata::catalog::CatalogView;
+use crate::engine::publish::draft::is_online;
 use crate::publisher;
 use crate::publisher::keys::KeyStore;
 use crate::runtime::Runtime;
@@ -27,24 +32,37 @@ fn sign(grant: &Grant, holder: Holder<'_>, repository: &Digest, key: &SigningKey
     })
 }
 
-/// Signs the set in which everybody may fetch without a ticket, or only members.
+/// Signs the next metadata set, in which guests get what `request` says.
 pub(crate) fn admit_guests(
-    admits: bool,
+    request: &GuestsRequest,
     view: &CatalogView,
     keys: &KeyStore,
     now: UtcTime,
 ) -> Result<SignedChange<()>, ErrorBody> {
-    let (unchanged, text) = if admits {
-        ("guests are admitted already", "guests are admitted from now on")
-    } else {
-        ("guests are not admitted", "guests are not admitted any more")
-    };
-    if view.trusted.admits_guests() == admits {
-        return Err(ErrorBody::new(ErrorCode::NothingToDo, unchanged));
+    let products: BTreeSet<Product> = request.products.iter().filter(|_| request.admitted).cloned().collect();
+    let is_known = |product: &Product| view.trusted.signers(&RoleName::releases(product)).is_some();
+    if let Some(unknown) = products.iter().find(|product| !is_known(product)) {
+        return Err(failure(format!("there is no product {unknown}")));
     }
-    let signed = publisher::set_guest_access(admits, view, keys, now).map_err(|cause| publish_error(&cause))?;
-    let event =
-        NodeEvent { kind: EventKind::GuestsChanged, product: None, version: None, peer: None, text: text.to_owned() };
+    let all = request.admitted && products.is_empty();
+    let delegations = view.trusted.role(&RoleName::targets()).and_then(|targets| targets.delegations.as_ref());
+    let roles = delegations.iter().flat_map(|delegations| &delegations.roles);
+    let product_roles = roles.filter(|role| !is_online(&role.name) && role.name.as_str() != "releases-updraft");
+    if all && !request.all && product_roles.count() > 1 {
+        let body = ErrorBody::new(ErrorCode::Usage, "this would open every product of the repository to everybody");
+        return Err(body.with_hint("name the free ones with --only PRODUCT, or add --all"));
+    }
+    let names: Vec<&str> = products.iter().map(Product::as_str).collect();
+    let text = match &names[..] {
+        _ if all => "guests get every product".to_owned(),
+        [] => "guests are not admitted".to_owned(),
+        names => format!("guests get {}", names.join(", ")),
+    };
+    if (view.trusted.admits_guests(), &view.trusted.access_list().guests) == (all, &products) {
+        return Err(ErrorBody::new(ErrorCode::NothingToDo, format!("{text}, as before")));
+    }
+    let signed = publisher::set_guest_access(all, products, view, keys, now).map_err(|cause| publish_error(&cause))?;
+    let event = NodeEvent { kind: EventKind::GuestsChanged, product: None, version: None, peer: None, text };
     Ok(SignedChange { signed, event: Some(event), response: () })
 }
 
@@ -68,7 +86,7 @@ impl Runtime {
     /// A token for a program that asks a node over HTTP. Without an end in its terms, it is valid until it is revoked.
     pub(crate) fn token(&self, terms: &Terms) -> Result<Signed, ErrorBody> {
         self.own_catalog()?;
-        let grant = Grant { standing: Standing::Member, terms: terms.clone(), expires: terms.until };
+        let grant = Grant { standing: Standing::Member, terms: terms.clone(), expires: terms.until, serial: 0 };
         sign(&grant, Holder::Bearer, &self.storage.repository, &self.members_key()?)
     }
 
@@ -85,29 +103,28 @@ impl Runtime {
                 self.members_key().map_err(|body| body.with_hint("run this at the seed, or name a key: --key FILE"))?
             }
         };
-        let at = wall_clock();
-        let signed =
-            entries.into_iter().map(|shut_out| Revocation { shut_out, at }.sign(&self.storage.repository, &key));
-        let signed = signed.collect();
+        let sign = |shut_out| {
+            let mut notice = Revocation { shut_out, at: wall_clock() };
+            // The same notice may have been undone within this second.
+            while self.engine.is_undone(&notice) {
+                notice.at = notice.at.plus_seconds(1);
+            }
+            notice.sign(&self.storage.repository, &key)
+        };
+        let signed = entries.into_iter().map(sign).collect();
         self.input(Input::Revoked(signed)).await;
         Ok(())
     }
 
-    /// Other keys may decide now who belongs to the repository. Nodes that know only these must believe what was shut
-    /// out before, too, and so must this seed after a restart.
-    pub(crate) fn sign_revocations_again(&mut self, before: Option<&CatalogView>) {
-        let role = |view: &CatalogView| view.trusted.members_keys();
-        let (Some(old), Some(new)) = (before.map(role), self.served_catalog.as_deref().map(role)) else { return };
-        if old == new || self.config.role != NodeRole::Seed {
-            return;
+    /// Signs revocation notices for the engine.
+    pub(crate) fn sign_revocations(&mut self, notices: &[Revocation]) {
+        match self.members_key() {
+            Ok(key) => {
+                let signed = notices.iter().map(|notice| notice.sign(&self.storage.repository, &key));
+                self.backlog.push_back(Input::Revoked(signed.collect()));
+            }
+            Err(body) => tracing::warn!("no revocation could be signed: {}", body.message),
         }
-        let Ok(key) = self.members_key() else { return };
-        let repository = &self.storage.repository;
-        let entries = self.engine.void_revocations().filter_map(|signed| Revocation::open(signed, repository, &old));
-        // A thief of the old key may have shut out this seed.
-        let entries = entries.filter(|entry| entry.shut_out != ShutOut::Machine(self.peer_id.clone()));
-        let again: Vec<Signed> = entries.map(|entry| entry.sign(repository, &key)).collect();
-        self.backlog.push_back(Input::Revoked(again));
     }
 
     /// Signs a brake, and hands it to the engine.
@@ -150,11 +167,31 @@ mod tests {
         let scratch = tempfile::tempdir().expect("a temporary directory");
         let opened = NodeStorage::create(scratch.path(), &["app".parse().expect("a name")]).expect("a new repository");
         let view = inspect::repository(scratch.path()).expect("just made").view;
-        let admit = |admits, view: &CatalogView| admit_guests(admits, view, &opened.keys, wall_clock());
+        let admit = |admitted, view: &CatalogView| {
+            admit_guests(&GuestsRequest { admitted, ..GuestsRequest::default() }, view, &opened.keys, wall_clock())
+        };
         assert_eq!(admit(false, &view).expect_err("it is so").code, ErrorCode::NothingToDo);
         let signed = admit(true, &view).expect("signed").signed;
         let view = CatalogView::new(&signed.trusted, &BTreeMap::new());
         assert_eq!(admit(true, &view).expect_err("it is so").code, ErrorCode::NothingToDo);
+    }
+
+    #[test]
+    fn of_several_products_guests_get_only_those_that_are_named() {
+        let scratch = tempfile::tempdir().expect("a temporary directory");
+        let [free, paid, unknown] = ["free", "paid", "other"].map(|name| name.parse::<Product>().expect("a name"));
+        let opened = NodeStorage::create(scratch.path(), &[free.clone(), paid]).expect("a new repository");
+        let view = inspect::repository(scratch.path()).expect("just made").view;
+        let admit = |products: &[Product], all| {
+            let request = GuestsRequest { admitted: true, products: products.to_vec(), all };
+            let trusted =
+                admit_guests(&request, &view, &opened.keys, wall_clock()).map_err(|body| body.code)?.signed.trusted;
+            Ok((trusted.admits_guests(), trusted.access_list().guests.clone()))
+        };
+        assert_eq!(admit(&[], false), Err(ErrorCode::Usage));
+        assert_eq!(admit(&[unknown], false), Err(ErrorCode::Error));
+        assert_eq!(admit(&[], true), Ok((true, BTreeSet::new())));
+        assert_eq!(admit(std::slice::from_ref(&free), false), Ok((false, [free].into())));
     }
 
     #[test]
@@ -163,7 +200,7 @@ mod tests {
         let signed = |count: u32| {
             let mut terms = Terms::new("acme".parse().expect("a name"), 0);
             terms.products = (0..count).map(|number| format!("product-{number}").parse().expect("a name")).collect();
-            let grant = Grant { standing: Standing::Member, terms, expires: None };
+            let grant = Grant { standing: Standing::Member, terms, expires: None, serial: 0 };
             sign(&grant, Holder::Bearer, &repository, &key).map_err(|body| body.message)
         };
         assert!(signed(100).is_ok());

@@ -160,9 +160,11 @@ impl CallHandler {
             }
             ApiRequest::Ticket(request) => self.query(move |runtime| runtime.issue_ticket(&request)).await,
             ApiRequest::Token(request) => self.query(move |runtime| runtime.issue_token(request)).await,
+            ApiRequest::Revoke(request) if request.undo => self.undo_revocations(request).await,
             ApiRequest::Revoke(request) => self.revoke(request, files.next()).await,
-            ApiRequest::Guests { admitted } => {
-                let sign = move |view: &_, keys: &_, now| members::admit_guests(admitted, view, keys, now);
+            ApiRequest::Guests(request) => {
+                let admitted = request.admitted;
+                let sign = move |view: &_, keys: &_, now| members::admit_guests(&request, view, keys, now);
                 self.event_loop.sign(Some(&self.reply), sign).await?;
                 Ok(ApiResponse::Guests(GuestsView { schema: Schema, admitted }))
             }
@@ -182,7 +184,7 @@ impl CallHandler {
     }
 
     /// Builds a command from the runtime's state and passes it to the engine.
-    async fn run_command(
+    pub(crate) async fn run_command(
         &self,
         command: impl FnOnce(&Runtime) -> Result<OperatorCommand, ErrorBody> + Send + 'static,
     ) -> Result<(), ErrorBody> {

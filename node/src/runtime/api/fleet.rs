@@ -20,6 +20,10 @@ use crate::runtime::publishing::halts::paused;
 mod revoke;
 mod search;
 mod summary;
+mod undo;
+
+/// Maximum number of further machines that the error for an ambiguous name lists.
+const MAX_CANDIDATES: usize = 9;
 
 /// Whether `wanted` is the machine's name or id.
 fn matches_name(peer: &PeerId, name: Option<&Label>, wanted: &str) -> bool {
@@ -34,8 +38,11 @@ fn unique_match(mut found: Vec<PeerId>, name: &str) -> Result<PeerId, ErrorBody>
     }
     match found.pop() {
         Some(peer) if found.is_empty() => Ok(peer),
-        Some(_) => Err(ErrorBody::new(ErrorCode::Error, format!("{} machines are called {name}", found.len() + 1))
-            .with_hint("use the last 8 characters of the id, which `updraft fleet` shows")),
+        Some(last) => {
+            let ids: Vec<String> = found.iter().take(MAX_CANDIDATES).chain([&last]).map(PeerId::short).collect();
+            let text = format!("{} machines are or were called {name}: {}", found.len() + 1, ids.join(", "));
+            Err(ErrorBody::new(ErrorCode::Error, text).with_hint("use one of these ids; `updraft fleet` and `updraft history` tell them apart"))
+        }
         None => Err(ErrorBody::new(ErrorCode::NothingToDo, format!("no machine '{name}' is known here")).with_hint(
             "`updraft fleet` at the seed lists machines with names and ids, and `updraft history` says which were revoked",
         )),

@@ -392,6 +392,10 @@ impl ServedRepository for HttpBackend {
         })
     }
 
+    fn is_guest_product(&self, product: &Product) -> bool {
+        self.admission().is_some_and(|policy| policy.revoked.list().guests.contains(product))
+    }
+
     fn admits_guests(&self) -> bool {
         self.admission().is_some_and(|policy| policy.admits_guests)
     }

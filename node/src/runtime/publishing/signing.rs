@@ -247,7 +247,9 @@ impl EventLoop {
         if let Some(client) = client {
             client.progress(RequestProgress::local(ProgressPhase::Signing, 0, None));
         }
-        let (view, storage) = (before.clone(), self.storage.clone());
+        let signed = before.clone();
+        let view = self.query(move |runtime| runtime.engine.view_to_sign(&signed)).await.map_err(SignError::from)?;
+        let storage = self.storage.clone();
         let (next, set) = blocking(move || {
             if let Some(newest) = storage.metadata.newest_root().filter(|newest| *newest > view.trusted.root().version)
             {

@@ -1,19 +1,18 @@
 //! The node's key, made at first run.
 //!
-//! A peer's key is bound to the machine, so that clones of one disk image become nodes of their own. A seed keeps its key
-//! wherever its directory goes: its peers look for that key at the addresses in their tickets.
+//! A node keeps its key wherever its directory goes: many devices get another machine id with each update of their root
+//! file system. The seed notices clones when two of them run, and tells the later one to make a new key.
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use data_encoding::HEXLOWER;
-use updraft_protocol::digest::Hasher;
 use updraft_protocol::key::SigningKey;
 
 use crate::common::atomic;
 use crate::common::tasks::spawn_blocking;
-use crate::platform::{access, machine};
+use crate::platform::access;
 use crate::runtime::Runtime;
 use crate::swarm::SwarmIdentity;
 
@@ -40,45 +39,35 @@ const IS_COPY: &str = "this directory was copied from another machine";
 const IS_DAMAGED: &str = "node.key was damaged";
 const IS_MISSING: &str = "node.key was missing";
 
-/// Returns a hash of this machine's id, which is stored beside the node's key. Returns `-` if the machine has no id.
-fn machine_hash() -> String {
-    let Some(id) = machine::id() else { return "-".to_owned() };
-    let mut hasher = Hasher::new();
-    hasher.update(b"updraft node key\n");
-    hasher.update(id.trim().as_bytes());
-    hasher.finish().to_string()
-}
+/// The second word of the key file. 0.1.0 compares it with the machine's id, unless it is this.
+const ANY_MACHINE: &str = "-";
 
 /// Loads the identity key of the node in `data_dir`, or generates one. `is_known` is true if the node had a key in an
 /// earlier run, so that a missing key is reported as replaced.
-pub(crate) fn load(data_dir: &Path, is_seed: bool, is_known: bool) -> Result<LoadedIdentity, IdentityError> {
+pub(crate) fn load(data_dir: &Path, is_known: bool) -> Result<LoadedIdentity, IdentityError> {
     let path = data_dir.join("node.key");
-    let machine = machine_hash();
     let text = match fs::read(&path) {
         Ok(text) => String::from_utf8_lossy(&text).into_owned(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            return create(&path, &machine, is_known.then_some(IS_MISSING));
+            return create(&path, is_known.then_some(IS_MISSING));
         }
         Err(source) => return Err(IdentityError::Io { path, source }),
     };
     match parse(&text) {
-        None => create(&path, &machine, Some(IS_DAMAGED)),
-        Some((_, made_on)) if !is_seed && made_on != "-" && machine != "-" && made_on != machine => {
-            create(&path, &machine, Some(IS_COPY))
-        }
-        Some((seed, _)) => Ok(LoadedIdentity::new(seed, None)),
+        None => create(&path, Some(IS_DAMAGED)),
+        Some(seed) => Ok(LoadedIdentity::new(seed, None)),
     }
 }
 
-/// Parses the key file into the key and the hash of the machine on which it was made.
-fn parse(text: &str) -> Option<([u8; 32], &str)> {
-    let (seed, made_on) = text.trim().split_once(' ')?;
-    Some((HEXLOWER.decode(seed.as_bytes()).ok()?.try_into().ok()?, made_on))
+/// Parses the key file into the key.
+fn parse(text: &str) -> Option<[u8; 32]> {
+    let (seed, _) = text.trim().split_once(' ')?;
+    HEXLOWER.decode(seed.as_bytes()).ok()?.try_into().ok()
 }
 
 /// Replaces the node's key, after another running machine was found to have the same key.
 pub(crate) fn renew(data_dir: &Path) -> Result<LoadedIdentity, IdentityError> {
-    let (text, made) = generate(&machine_hash(), Some(IS_COPY))?;
+    let (text, made) = generate(Some(IS_COPY))?;
     save(&data_dir.join("node.key"), &text).map(|()| made)
 }
 
@@ -89,10 +78,10 @@ impl LoadedIdentity {
 }
 
 /// Generates a key. Returns the text of its file, and the identity.
-fn generate(machine: &str, replaced: Option<&'static str>) -> Result<(String, LoadedIdentity), IdentityError> {
+fn generate(replaced: Option<&'static str>) -> Result<(String, LoadedIdentity), IdentityError> {
     let mut seed = [0; 32];
     getrandom::fill(&mut seed).map_err(IdentityError::Random)?;
-    Ok((format!("{} {machine}\n", HEXLOWER.encode(&seed)), LoadedIdentity::new(seed, replaced)))
+    Ok((format!("{} {ANY_MACHINE}\n", HEXLOWER.encode(&seed)), LoadedIdentity::new(seed, replaced)))
 }
 
 fn save(path: &Path, text: &str) -> Result<(), IdentityError> {
@@ -100,8 +89,8 @@ fn save(path: &Path, text: &str) -> Result<(), IdentityError> {
 }
 
 /// Generates and saves the key of a starting node. A full disk does not prevent the start.
-fn create(path: &Path, machine: &str, replaced: Option<&'static str>) -> Result<LoadedIdentity, IdentityError> {
-    let (text, made) = generate(machine, replaced)?;
+fn create(path: &Path, replaced: Option<&'static str>) -> Result<LoadedIdentity, IdentityError> {
+    let (text, made) = generate(replaced)?;
     match save(path, &text) {
         Err(IdentityError::Io { source, .. }) if access::is_disk_full(&source) => {
             tracing::warn!(
@@ -142,24 +131,17 @@ mod tests {
     use crate::platform::access::tests::FewInodes;
 
     #[test]
-    fn a_copy_on_another_machine_gets_its_own_key_and_a_restored_seed_keeps_its_own() {
+    fn a_node_keeps_a_key_that_was_made_under_another_machine_id() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
-        let first = load(scratch.path(), false, false).expect("made");
-        let again = load(scratch.path(), false, true).expect("read");
+        let first = load(scratch.path(), false).expect("made");
+        let again = load(scratch.path(), true).expect("read");
         assert_eq!(first.identity.peer_id(), again.identity.peer_id());
         assert_eq!((first.replaced, again.replaced), (None, None));
-        if machine::id().is_none() {
-            return;
-        }
         let path = scratch.path().join("node.key");
         let text = fs::read_to_string(&path).expect("readable");
         let (seed, _) = text.split_once(' ').expect("two fields");
         fs::write(&path, format!("{seed} {}\n", Digest::of(b"another machine"))).expect("writable");
-        let restored_seed = load(scratch.path(), true, true).expect("read");
-        assert_eq!(restored_seed.identity.peer_id(), first.identity.peer_id());
-        let clone = load(scratch.path(), false, true).expect("made anew");
-        assert_eq!(clone.replaced, Some(IS_COPY));
-        assert_ne!(clone.identity.peer_id(), first.identity.peer_id());
+        assert_eq!(load(scratch.path(), true).expect("read").identity.peer_id(), first.identity.peer_id());
     }
 
     #[test]
@@ -168,11 +150,11 @@ mod tests {
         let path = scratch.path().join("node.key");
         for damaged in [&b""[..], &[0; 130], b"ab -", b"\xff\xff -\n"] {
             fs::write(&path, damaged).expect("writable");
-            assert_eq!(load(scratch.path(), true, true).expect("made anew").replaced, Some(IS_DAMAGED));
-            assert_eq!(load(scratch.path(), true, true).expect("read").replaced, None);
+            assert_eq!(load(scratch.path(), true).expect("made anew").replaced, Some(IS_DAMAGED));
+            assert_eq!(load(scratch.path(), true).expect("read").replaced, None);
         }
         fs::remove_file(&path).expect("it is there");
-        assert_eq!(load(scratch.path(), true, true).expect("made anew").replaced, Some(IS_MISSING));
+        assert_eq!(load(scratch.path(), true).expect("made anew").replaced, Some(IS_MISSING));
     }
 
     #[test]
@@ -180,7 +162,7 @@ mod tests {
         let Some(disk) = FewInodes::mount(16) else { return };
         fs::write(disk.path().join("node.key"), "").expect("writable");
         disk.use_up();
-        assert_eq!(load(disk.path(), false, true).expect("made anew").replaced, Some(IS_DAMAGED));
+        assert_eq!(load(disk.path(), true).expect("made anew").replaced, Some(IS_DAMAGED));
         renew(disk.path()).expect_err("the next start would have the same identity");
     }
 }

@@ -171,7 +171,7 @@ impl NodeStorage {
             return Err(OpenError::Unreadable { path, source, data_dir: data_dir.to_owned() });
         }
         store.restore_signed(&metadata)?;
-        let (keys, artifact_keys) = (KeyStore::new(data_dir), Arc::new(ArtifactKeys::open(&state, ticket.is_none())?));
+        let (keys, artifact_keys) = (KeyStore::new(data_dir), Arc::new(ArtifactKeys::open(&state, ticket.as_ref())?));
         let members_keys = MembersKeys::new(keys.clone());
         Ok(Self { state, artifact_keys, store, keys, members_keys, repository, ticket, metadata })
     }
@@ -211,7 +211,7 @@ impl NodeStorage {
         let metadata = store.metadata(&made.id)?;
         metadata.record_signed(&made.signed.full_set())?;
         let (members_keys, artifact_keys) =
-            (MembersKeys::new(keys.clone()), Arc::new(ArtifactKeys::open(&state, true)?));
+            (MembersKeys::new(keys.clone()), Arc::new(ArtifactKeys::open(&state, None)?));
         let repository = made.id;
         let storage = Self { state, artifact_keys, store, keys, members_keys, repository, ticket: None, metadata };
         // This write commits the repository. Before it, creation can be repeated; after it, each start restores missing

@@ -263,7 +263,7 @@ async fn load_identity(config: &NodeConfig, storage: &NodeStorage) -> Result<ide
     let (data_dir, storage) = (config.data_dir.clone(), storage.clone());
     let loading = blocking(move || {
         let is_known = !storage.state.known_peers().map_err(OpenError::from)?.is_empty();
-        Ok(identity::load(&data_dir, storage.ticket.is_none(), is_known)?)
+        Ok(identity::load(&data_dir, is_known)?)
     });
     loading.await
 }

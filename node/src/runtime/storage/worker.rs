@@ -8,8 +8,8 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::digest::Digest;
+use updraft_protocol::key::PublicKey;
 use updraft_protocol::manifest::Manifest;
-use updraft_protocol::members::ArtifactKey;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
 
@@ -21,6 +21,7 @@ use crate::runtime::failover::LeaderLease;
 use crate::runtime::install::journal::{self, PersistResult};
 use crate::runtime::publishing::received_pushes::{self, LEAVE_FREE_BYTES};
 use crate::runtime::startup::open::{NodeStorage, warn_on_error};
+use crate::runtime::transfer::artifact_keys::VouchedKey;
 use crate::runtime::transfer::patches;
 use crate::store::state::{StateDb, StateError};
 use crate::store::{ArtifactHandle, SignedSet, StoreError};
@@ -68,7 +69,10 @@ pub(crate) enum DiskJob {
     ArtifactKey {
         from: PeerId,
         artifact: Digest,
-        key: ArtifactKey,
+        is_seed: bool,
+        key: VouchedKey,
+        /// The keys that may vouch for it.
+        role: Vec<PublicKey>,
     },
 }
 
@@ -136,10 +140,10 @@ impl DiskWorker {
                 let _ = sender.send(kept.map_err(|error| error.to_string()));
                 self.prune(set.keys());
             }
-            DiskJob::ArtifactKey { from, artifact, key } => {
+            DiskJob::ArtifactKey { from, is_seed, artifact, key, role } => {
                 // Other peers send the key again once this node announces the artifact.
                 if self.storage.store.get(&artifact).is_some() {
-                    self.storage.artifact_keys.record(&from, &artifact, key);
+                    self.storage.receive_key(&from, is_seed, &artifact, key, &role);
                 }
             }
         }

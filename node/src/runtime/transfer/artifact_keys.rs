@@ -3,23 +3,27 @@
 //! A seed derives all keys from one secret, so that a restored backup of its directory still matches what mirrors have.
 //! A node sends the key to a neighbour before it announces the artifact there. So every machine that may have an
 //! artifact has its key, and a revoked machine gets no later ones. Neighbours may send wrong keys: decrypting shows
-//! which one is right.
+//! which one is right. But a node encrypts only with a key that the seed vouches for, or a customer could choose it.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use ring::hmac;
 use updraft_protocol::digest::Digest;
-use updraft_protocol::members::ArtifactKey;
+use updraft_protocol::key::PublicKey;
+use updraft_protocol::members::{ArtifactKey, Signed};
 use updraft_protocol::peer::PeerId;
+use updraft_protocol::ticket::Ticket;
 use updraft_protocol::transfer::ControlMessage;
 
 use crate::common::lock::lock;
 use crate::engine::io::SwarmEffect;
+use crate::engine::peers::peer_of;
 use crate::gateway::ServedRepository as _;
 use crate::publisher::PublishError;
 use crate::publisher::keys::KeysError;
 use crate::runtime::Runtime;
+use crate::runtime::startup::open::NodeStorage;
 use crate::runtime::startup::open::{OpenError, warn_on_error};
 use crate::store::state::StateDb;
 
@@ -33,7 +37,11 @@ pub(crate) struct ArtifactKeys {
     secret: Option<hmac::Key>,
     /// The keys received for each artifact, with their senders, in order of arrival.
     received: Mutex<BTreeMap<Digest, Vec<(PeerId, ArtifactKey)>>>,
+    vouched: Mutex<BTreeMap<Digest, VouchedKey>>,
 }
+
+/// A key that came from the seed. The voucher is missing only if a seed with 0.1.0 has sent the key itself.
+pub(crate) type VouchedKey = (ArtifactKey, Option<Signed>);
 
 /// Loads a seed's secret, or generates it on first use.
 fn secret(state: &StateDb) -> Result<hmac::Key, OpenError> {
@@ -49,18 +57,44 @@ fn secret(state: &StateDb) -> Result<hmac::Key, OpenError> {
 }
 
 impl ArtifactKeys {
-    pub(crate) fn open(state: &StateDb, is_seed: bool) -> Result<Self, OpenError> {
-        let secret = if is_seed { Some(secret(state)?) } else { None };
+    /// Loads the keys. `ticket` is `None` on a seed.
+    pub(crate) fn open(state: &StateDb, ticket: Option<&Ticket>) -> Result<Self, OpenError> {
+        let secret = if ticket.is_none() { Some(secret(state)?) } else { None };
         let received = state
             .artifact_keys()?
             .into_iter()
             .map(|(artifact, keys)| (artifact, keys.into_iter().map(|(from, key)| (from, ArtifactKey(key))).collect()));
-        Ok(Self { state: state.clone(), secret, received: Mutex::new(received.collect()) })
+        let received: BTreeMap<Digest, Vec<(PeerId, ArtifactKey)>> = received.collect();
+        // 0.1.0 stored no vouchers.
+        let seeds: Vec<PeerId> =
+            ticket.iter().flat_map(|ticket| &ticket.addresses).filter_map(|address| peer_of(address)).collect();
+        let from_seed = |keys: &[(PeerId, ArtifactKey)]| {
+            keys.iter().find(|(from, _)| seeds.contains(from)).map(|(_, key)| (*key, None))
+        };
+        let vouched = state.vouched_keys(|| {
+            received.iter().filter_map(|(artifact, keys)| Some((*artifact, from_seed(keys)?))).collect()
+        })?;
+        Ok(Self {
+            state: state.clone(),
+            secret,
+            received: Mutex::new(received),
+            vouched: Mutex::new(vouched.into_iter().collect()),
+        })
     }
 
-    /// Returns the encryption key of an artifact; `None` if no neighbour has sent one yet.
+    /// Returns the key with which to encrypt an artifact; `None` until one has come that the seed vouches for.
     pub(crate) fn get(&self, artifact: &Digest) -> Option<ArtifactKey> {
-        self.all(artifact).into_iter().next()
+        let vouched = lock(&self.vouched).get(artifact).map(|(key, _)| *key);
+        vouched.or_else(|| self.secret.as_ref().and_then(|_| self.all(artifact).pop()))
+    }
+
+    /// Records a key that the seed vouches for. Blocks on the disk, unless the key is known.
+    pub(crate) fn record_vouched(&self, artifact: &Digest, vouched: VouchedKey) {
+        let is_better = |(key, voucher): &VouchedKey| *key != vouched.0 || vouched.1.is_some() && *voucher != vouched.1;
+        if self.secret.is_none() && lock(&self.vouched).get(artifact).is_none_or(is_better) {
+            warn_on_error(self.state.put_vouched_key(artifact, &vouched));
+            lock(&self.vouched).insert(*artifact, vouched);
+        }
     }
 
     /// Returns all encryption keys that neighbours have sent for an artifact. A seed returns the one key that it
@@ -70,7 +104,11 @@ impl ArtifactKeys {
             let key = hmac::sign(secret, artifact.as_bytes());
             return vec![ArtifactKey(key.as_ref().try_into().expect("SHA-256 has 32 bytes"))];
         }
-        lock(&self.received).get(artifact).into_iter().flatten().map(|(_, key)| *key).collect()
+        let vouched = lock(&self.vouched).get(artifact).map(|(key, _)| *key);
+        let received = lock(&self.received);
+        let others =
+            received.get(artifact).into_iter().flatten().map(|(_, key)| *key).filter(|key| Some(*key) != vouched);
+        vouched.into_iter().chain(others).collect()
     }
 
     /// Records the encryption key that a neighbour sent for an artifact, replacing that neighbour's earlier key. To
@@ -99,8 +137,38 @@ impl ArtifactKeys {
     /// Forgets the keys of a removed artifact. Blocks on the disk.
     pub(crate) fn forget(&self, artifact: &Digest) {
         let keys = lock(&self.received).remove(artifact);
-        if keys.is_some() {
+        if lock(&self.vouched).remove(artifact).is_some() || keys.is_some() {
             warn_on_error(self.state.remove_artifact_keys(artifact));
+        }
+    }
+}
+
+impl NodeStorage {
+    /// The key of an artifact for another node, with its voucher if there is one. `role` are the keys of `members`.
+    pub(crate) fn key_to_send(&self, artifact: &Digest, role: &[PublicKey]) -> Option<VouchedKey> {
+        let keys = &self.artifact_keys;
+        let stored = lock(&keys.vouched).get(artifact).cloned();
+        stored.or_else(|| {
+            let key = keys.all(artifact).into_iter().next()?;
+            let signer = keys.secret.as_ref().and_then(|_| self.members_keys.signing_keys(role).ok()?.pop());
+            Some((key, signer.map(|signer| key.voucher(artifact, &self.repository, &signer))))
+        })
+    }
+
+    /// Records a key that a neighbour or a web seed has sent. `is_seed` is true if the seed itself has sent it over an
+    /// authenticated connection. Blocks on the disk.
+    pub(crate) fn receive_key(
+        &self,
+        from: &PeerId,
+        is_seed: bool,
+        artifact: &Digest,
+        (key, voucher): VouchedKey,
+        role: &[PublicKey],
+    ) {
+        self.artifact_keys.record(from, artifact, key);
+        let voucher = voucher.filter(|voucher| key.is_vouched(voucher, artifact, &self.repository, role));
+        if is_seed || voucher.is_some() {
+            self.artifact_keys.record_vouched(artifact, (key, voucher));
         }
     }
 }
@@ -113,33 +181,69 @@ impl Runtime {
             return None;
         };
         // Web servers may read everything that guests may.
-        let key = self.storage.artifact_keys.get(artifact).filter(|_| !self.http_backend.admits_guests())?;
-        let message = ControlMessage::ArtifactKey { artifact: *artifact, key };
+        let sent = (!self.http_backend.admits_guests())
+            .then(|| self.storage.key_to_send(artifact, self.engine.members_keys()));
+        let (key, voucher) = sent.flatten()?;
+        let message = ControlMessage::ArtifactKey { artifact: *artifact, key, voucher };
         Some(SwarmEffect::Control { peer: peer.clone(), message })
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use updraft_simulation::repository::TestRepository;
+
     use super::*;
+    use crate::runtime::startup::open::wall_clock;
+
+    #[test]
+    fn a_peer_encrypts_only_with_a_key_that_the_seed_vouches_for() {
+        let scratch = tempfile::tempdir().expect("a temporary directory");
+        let repository = TestRepository::new(wall_clock());
+        let mut storage = NodeStorage::create(scratch.path(), &["app".parse().expect("a name")]).expect("created");
+        let ticket = repository.ticket(Vec::new());
+        storage.artifact_keys = ArtifactKeys::open(&storage.state, Some(&ticket)).expect("opened").into();
+        let (artifact, from) = (Digest::of(b"artifact"), PeerId::from_bytes(&[1; 8]).expect("in bounds"));
+        let (signer, chosen, real) = (repository.members_key(), ArtifactKey([1; 32]), ArtifactKey([2; 32]));
+        let voucher = |key: ArtifactKey, artifact, signer| Some(key.voucher(artifact, &storage.repository, signer));
+        let receive = |key| storage.receive_key(&from, false, &artifact, key, &[signer.public()]);
+        let customer = updraft_protocol::key::SigningKey::from_seed([9; 32]);
+        let other = Digest::of(b"the product that he has bought");
+        for forged in [
+            None,
+            voucher(chosen, &artifact, &customer),
+            voucher(chosen, &other, &signer),
+            voucher(real, &artifact, &signer),
+        ] {
+            receive((chosen, forged));
+            assert_eq!(storage.artifact_keys.get(&artifact), None);
+        }
+        receive((real, voucher(real, &artifact, &signer)));
+        receive((chosen, None));
+        assert_eq!(storage.artifact_keys.get(&artifact), Some(real));
+        let restarted = ArtifactKeys::open(&storage.state, Some(&ticket)).expect("opened");
+        assert_eq!(restarted.get(&artifact), Some(real));
+    }
 
     #[test]
     fn a_seed_has_the_same_key_after_a_restart_and_another_for_each_artifact() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
         let open = || StateDb::open(&scratch.path().join("state.db")).expect("opened");
         let (one, two) = (Digest::of(b"one"), Digest::of(b"two"));
-        let keys = ArtifactKeys::open(&open(), true).expect("opened");
+        let keys = ArtifactKeys::open(&open(), None).expect("opened");
         let key = keys.get(&one);
         assert!(key.is_some() && key != keys.get(&two));
         keys.record(&PeerId::from_bytes(&[1; 8]).expect("in bounds"), &one, ArtifactKey([7; 32]));
         drop(keys);
-        assert_eq!(ArtifactKeys::open(&open(), true).expect("opened").get(&one), key, "and nobody can change it");
+        assert_eq!(ArtifactKeys::open(&open(), None).expect("opened").get(&one), key, "and nobody can change it");
     }
 
     #[test]
     fn a_neighbour_has_one_key_and_its_first_is_kept_as_long_as_the_artifact() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
-        let open = || ArtifactKeys::open(&StateDb::open(&scratch.path().join("state.db")).expect("opened"), false);
+        let ticket = TestRepository::new(wall_clock()).ticket(Vec::new());
+        let open =
+            || ArtifactKeys::open(&StateDb::open(&scratch.path().join("state.db")).expect("opened"), Some(&ticket));
         let artifact = Digest::of(b"artifact");
         let keys = open().expect("opened");
         assert_eq!(keys.get(&artifact), None);

@@ -6,7 +6,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::key::SigningKey;
-use updraft_protocol::members::ArtifactKey;
+use updraft_protocol::members::{ArtifactKey, Signed};
 use updraft_protocol::meta::{MetaFile, MetaRequest, MetaResponse};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::ticket::Ticket;
@@ -55,8 +55,9 @@ impl WebSeedBackend for NodeBackend {
         PendingAdmission::new(&self.me, &policy.credential, *artifact, &policy.repository, &self.signer)
     }
 
-    fn receive_key(&self, from: &PeerId, artifact: &Digest, key: ArtifactKey) {
-        self.http.storage.artifact_keys.record(from, artifact, key);
+    fn receive_key(&self, from: &PeerId, artifact: &Digest, key: ArtifactKey, voucher: Option<Signed>) {
+        let role = self.http.admission().map(|policy| policy.keys.clone()).unwrap_or_default();
+        self.http.storage.receive_key(from, false, artifact, (key, voucher), &role);
     }
 }
 

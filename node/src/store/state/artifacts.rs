@@ -2,6 +2,7 @@
 //! Also the keys that encrypt artifacts on web servers.
 
 use updraft_protocol::digest::Digest;
+use updraft_protocol::members::{ArtifactKey, Signed};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
 
@@ -10,8 +11,14 @@ use super::{StateDb, StateError};
 /// Database key prefixes of artifact pins and of artifact encryption keys.
 const PINNED: &str = "pinned/";
 const KEYS: &str = "artifact_keys/";
+/// Prefix of the keys that the seed vouches for, and the key that says that those of 0.1.0 were sorted out.
+const VOUCHED: &str = "vouched_keys/";
+const HAS_VOUCHED: &str = "has_vouched_keys";
 /// Database key of the secret from which a seed derives the encryption keys of artifacts.
 const SECRET: &str = "artifact_secret";
+
+/// The key of each artifact that the seed vouches for, with its voucher.
+type VouchedKeys = Vec<(Digest, (ArtifactKey, Option<Signed>))>;
 
 /// The encryption keys of one artifact, each with the neighbour that sent it.
 type SentKeys = Vec<(PeerId, [u8; 32])>;
@@ -37,7 +44,30 @@ impl StateDb {
     }
 
     pub(crate) fn remove_artifact_keys(&self, artifact: &Digest) -> Result<(), StateError> {
+        self.remove_fact(&format!("{VOUCHED}{artifact}"))?;
         self.remove_fact(&format!("{KEYS}{artifact}"))
+    }
+
+    pub(crate) fn put_vouched_key(
+        &self,
+        artifact: &Digest,
+        key: &(ArtifactKey, Option<Signed>),
+    ) -> Result<(), StateError> {
+        self.put_fact(&format!("{VOUCHED}{artifact}"), key)
+    }
+
+    /// Loads the keys that the seed vouches for. A database of 0.1.0 has none, and gets those of `import`, once.
+    pub(crate) fn vouched_keys(&self, import: impl FnOnce() -> VouchedKeys) -> Result<VouchedKeys, StateError> {
+        if self.fact::<bool>(HAS_VOUCHED)?.is_some() {
+            return self.facts(VOUCHED);
+        }
+        let keys = import();
+        // On a full disk the next start imports them again.
+        let _ = keys
+            .iter()
+            .try_for_each(|(artifact, key)| self.put_vouched_key(artifact, key))
+            .and_then(|()| self.put_fact(HAS_VOUCHED, &true));
+        Ok(keys)
     }
 
     /// Loads the encryption keys of all artifacts.

@@ -112,7 +112,7 @@ fn the_membership_is_kept_as_it_was_given_last() {
     let signed = || "e30.AA".parse().expect("a signed text");
     let used = [(u64::MAX, PeerId::from_bytes(&[1; 8]).expect("a valid length"))].into();
     for membership in [
-        MembershipRecord { grant: Some(signed()), revoked: vec![signed()], used, brakes: Vec::new() },
+        MembershipRecord { grant: Some(signed()), revoked: vec![signed()], used, ..MembershipRecord::default() },
         MembershipRecord::default(),
     ] {
         database.put_membership(&membership).expect("put");

@@ -120,7 +120,7 @@ pub(super) fn claims() -> Terms {
 
 /// The admission policy of an enrolled node.
 pub(super) fn policy(peer: &PeerId, role: Standing) -> Door {
-    let grant = Grant { standing: role, terms: claims(), expires: None };
+    let grant = Grant { standing: role, terms: claims(), expires: None, serial: 0 };
     let grant = grant.sign(Holder::Machine(peer), &repository(), &members_key());
     let register = Register { members: Arc::default(), used: Arc::default(), is_up_to_date: true };
     Door {

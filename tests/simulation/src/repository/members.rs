@@ -28,7 +28,7 @@ pub fn member() -> Member {
 /// Like [`member`], with a ticket of other terms.
 pub fn member_with(terms: Terms) -> Member {
     let standing = Standing::Member;
-    Member { standing, grant: Some(Grant { standing, terms, expires: None }), is_new: false }
+    Member { standing, grant: Some(Grant { standing, terms, expires: None, serial: 0 }), is_new: false }
 }
 
 impl TestRepository {

@@ -82,4 +82,9 @@ impl VirtualNetwork {
         let signed = brake.sign(&self.nodes[index].start.config.repository, &self.keys.key(&RoleName::members()));
         self.soon(index, Input::BrakeSigned(signed.expect("the reasons are short")));
     }
+
+    pub(super) fn sign_revocations(&mut self, index: usize, notices: &[updraft_protocol::members::Revocation]) {
+        let (repository, key) = (self.nodes[index].start.config.repository, self.keys.key(&RoleName::members()));
+        self.soon(index, Input::Revoked(notices.iter().map(|notice| notice.sign(&repository, &key)).collect()));
+    }
 }

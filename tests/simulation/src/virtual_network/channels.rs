@@ -25,7 +25,8 @@ use crate::repository::release;
 impl VirtualNetwork {
     /// The metadata that the seed builds on.
     pub(super) fn seed_view(&self) -> Arc<CatalogView> {
-        self.nodes[0].engine.catalog().expect("a seed has a set").clone()
+        let engine = &self.nodes[0].engine;
+        engine.view_to_sign(engine.catalog().expect("a seed has a set"))
     }
 
     /// The seed holds an artifact that was packed there.

@@ -35,6 +35,12 @@ impl VirtualNetwork {
         self.add_with(repository, repository.ticket_with(terms, vec![address(0)]), true)
     }
 
+    /// Restarts a node with a ticket that has these claims.
+    pub fn change_ticket(&mut self, index: usize, repository: &TestRepository, terms: &Terms) {
+        self.nodes[index].start.config.ticket = Some(repository.ticket_with(terms, vec![address(0)]));
+        self.restart(index);
+    }
+
     /// Adds a node that joins by the seed without a ticket for members.
     pub fn add_guest(&mut self, repository: &TestRepository) -> usize {
         let ticket = Ticket { pass: None, ..repository.ticket(vec![address(0)]) };

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use updraft_protocol::members::{Grant, Holder, Member, Signed, Standing, Terms};
+use updraft_protocol::members::{Grant, Holder, Member, Revocation, ShutOut, Signed, Standing, Terms};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
 
@@ -71,10 +71,32 @@ impl Engine {
             Arc::make_mut(&mut self.members.used).insert(once, peer.clone());
             self.keep_membership();
         }
+        self.supersede_grants(peer, terms, now);
         let text = format!("{peer} joined with the ticket {} from {address}", terms.ticket);
         self.emit(EventKind::MemberJoined, Some(peer), text);
         self.fleet.registry.enrol(peer, terms.clone(), now.wall);
         true
+    }
+
+    /// Revokes the earlier grants of a machine that has changed its ticket or lost a product. They would otherwise be
+    /// valid for a year, whatever happens to the new ticket.
+    fn supersede_grants(&mut self, peer: &PeerId, new: &Terms, now: Now) {
+        let Some(old) = self.fleet().get(peer).and_then(|node| node.terms.as_ref()) else { return };
+        let keeps_products =
+            new.products.is_empty() || !old.products.is_empty() && old.products.is_subset(&new.products);
+        if old.ticket != new.ticket || !keeps_products {
+            let serial = self.valid_serial(peer);
+            self.members.serials.insert(peer.clone(), serial.saturating_add(1));
+            self.sign_revocations(vec![Revocation {
+                shut_out: ShutOut::Grant { peer: peer.clone(), serial },
+                at: now.wall,
+            }]);
+        }
+    }
+
+    /// The serial number of a machine's next grant.
+    fn valid_serial(&self, peer: &PeerId) -> u32 {
+        self.members.serials.get(peer).copied().unwrap_or(0).max(self.members.revoked.valid_serial(peer))
     }
 
     /// This seed let a machine in that can only make HTTP requests.
@@ -82,22 +104,24 @@ impl Engine {
         // The engine may have learned something since the door let the peer in.
         if !self.is_shut_out(&peer, member)
             && self.admit(&peer, address, member, now)
-            && let Some(grant) = self.next_grant(member, now)
+            && let Some(grant) = self.next_grant(&peer, member, now)
         {
             self.push(Effect::Grant { peer, grant });
         }
     }
 
     /// The grant that a machine gets now: it has none yet, or its own is in its second half.
-    fn next_grant(&self, member: &Member, now: Now) -> Option<Grant> {
+    fn next_grant(&self, peer: &PeerId, member: &Member, now: Now) -> Option<Grant> {
         let (grant, time) = (member.grant.as_ref()?, self.time_of_grants(now));
-        if member.is_new { Some(Grant::new(grant.standing, grant.terms.clone(), time)) } else { grant.renewed(time) }
+        let new = || Grant { serial: self.valid_serial(peer), ..Grant::new(grant.standing, grant.terms.clone(), time) };
+        if member.is_new { Some(new()) } else { grant.renewed(time) }
     }
 
     /// Gives the members that are connected their next grants.
     pub(in crate::engine) fn renew_grants(&mut self, now: Now) {
         let members = self.peers.sessions().iter().filter(|(_, session)| session.member.standing == Standing::Member);
-        let due = members.filter_map(|(peer, session)| Some((peer.clone(), self.next_grant(&session.member, now)?)));
+        let due =
+            members.filter_map(|(peer, session)| Some((peer.clone(), self.next_grant(peer, &session.member, now)?)));
         for (peer, grant) in due.collect::<Vec<_>>() {
             if let Some(session) = self.peers.session_mut(&peer) {
                 (session.member.grant, session.member.is_new) = (Some(grant.clone()), false);

@@ -1,23 +1,26 @@
-//! Who was shut out. Every member keeps all entries, and passes new ones on. A guest could be anybody, and hears nothing.
+//! Revocation notices. Every member keeps them, and passes new ones on. A guest could be anybody, and gets none.
 //!
 //! Two neighbours compare what they know when they meet. If it is not the same, each sends everything to the other one.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use updraft_protocol::key::PublicKey;
 use updraft_protocol::limits::MAX_REVOCATIONS;
-use updraft_protocol::members::{Revocation, ShutOut, Signed, Terms};
+use updraft_protocol::members::{MAX_ACCESS_HASHES, Revocation, Revoked, ShutOut, Signed, Terms};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::ControlMessage;
 
 use crate::engine::Engine;
 use crate::engine::rollout::fleet::truncated_list;
-use crate::io::{EventKind, NodeRecord, Now, SwarmEffect};
+use crate::io::{Effect, EventKind, NodeRecord, Now, RevokedMachineRecord, SwarmEffect};
 use crate::peers::PeerSession;
 
 /// Entries that wait for the metadata that names their key. Bounds memory, and how many invented ones are checked. So a
 /// neighbour gets no more at once: if it missed a new key, it needs a moment to fetch the metadata.
 pub(super) const MAX_UNCHECKED: usize = 16 * MAX_REVOCATIONS;
+/// Maximum number of notices from neighbours that the access list lacks. Bounds what a thief of the key makes a node keep.
+const MAX_UNLISTED: usize = 4_096;
 /// Milliseconds that a seed waits for what its peers know. A silent one must not keep all newcomers out.
 const LISTS_MS: u64 = 5_000;
 /// Seconds for which it is news what was shut out here.
@@ -53,11 +56,20 @@ impl Engine {
 
     /// A neighbour said what it knows, in the same way.
     pub(in crate::engine) fn compare_revoked(&mut self, peer: &PeerId, digest: u64) {
+        self.hand_over_retired(peer);
         if digest == self.revoked_digest() || self.is_guest(peer) {
             return;
         }
         self.members.lists.awaited.insert(peer.clone());
         self.tell_entries(peer, None);
+    }
+
+    /// Sends a seed the notices of a replaced key that its list lacks.
+    fn hand_over_retired(&mut self, peer: &PeerId) {
+        if self.peers.is_seed(peer) {
+            let retired = std::mem::take(&mut self.members.retired);
+            self.send_revoked(peer, &retired);
+        }
     }
 
     /// Sends a neighbour the entries after the `last` that it has got.
@@ -110,7 +122,12 @@ impl Engine {
             return;
         }
         let is_last = entries.len() < MAX_REVOCATIONS;
-        let (new, dropped) = self.take_entries(entries);
+        let retired = from.map(|_| self.open_retired(&entries)).unwrap_or_default();
+        let (new, dropped) = self.take_entries(entries, from.is_some());
+        if self.config.is_seed && from.is_some() {
+            self.mark_unconfirmed(new.iter().map(|(_, notice)| notice).chain(&retired));
+            self.sign_revocations(retired);
+        }
         if let Some(peer) = from {
             if is_last {
                 self.await_no_list(peer);
@@ -134,6 +151,42 @@ impl Engine {
         }
     }
 
+    /// The new statements among `entries` that a retired key has signed, while this seed still accepts those.
+    fn open_retired(&self, entries: &[Signed]) -> Vec<Revocation> {
+        let keys: Vec<PublicKey> = self.members.access.retired_keys.iter().copied().map(PublicKey::ed25519).collect();
+        let (repository, revoked) = (&self.config.repository, &self.members.revoked);
+        let notices = entries.iter().filter_map(|signed| Revocation::open(signed, repository, &keys));
+        let is_new = |notice: &Revocation| {
+            !notice.shut_out.hashes(repository).iter().all(|hash| revoked.noticed().contains(hash))
+        };
+        notices
+            .filter(|notice| is_new(notice) && !self.is_undone(notice) && revoked.unlisted() < MAX_UNLISTED)
+            .collect()
+    }
+
+    /// Has notices signed with the current key. A thief of the old key may have revoked this seed.
+    pub(super) fn sign_revocations(&mut self, mut notices: Vec<Revocation>) {
+        notices.retain(|notice| notice.shut_out != ShutOut::Machine(self.config.me.clone()));
+        if !notices.is_empty() {
+            self.push(Effect::SignRevocations(notices));
+        }
+    }
+
+    /// Records notices that this seed has not issued.
+    fn mark_unconfirmed<'a>(&mut self, notices: impl Iterator<Item = &'a Revocation>) {
+        let unconfirmed = &mut self.members.access.unconfirmed.0;
+        let before = unconfirmed.len();
+        unconfirmed.extend(notices.map(|notice| notice.id(&self.config.repository)));
+        // The alarm repeats whenever the number has doubled.
+        if unconfirmed.len().checked_ilog2() > before.checked_ilog2() {
+            let text = format!(
+                "{} revocations were not made at this seed; if you do not know them, the key `members` is stolen: replace it, and see `updraft revoke --undo --unconfirmed`",
+                unconfirmed.len()
+            );
+            self.emit(EventKind::Alarm, None, text);
+        }
+    }
+
     /// Saves all entries, if there are new ones. A long list arrives in many messages, and is not saved with each.
     pub(super) fn save_entries(&mut self) {
         if std::mem::take(&mut self.members.has_unsaved) {
@@ -143,18 +196,28 @@ impl Engine {
 
     /// Adds the entries that a present key signed. Returns those that are new, and how many others were dropped, because too
     /// many wait for the metadata that names their key.
-    pub(super) fn take_entries(&mut self, entries: Vec<Signed>) -> (Vec<(Signed, Revocation)>, u64) {
-        let members = &mut self.members;
+    pub(super) fn take_entries(&mut self, entries: Vec<Signed>, is_received: bool) -> (Vec<(Signed, Revocation)>, u64) {
         let (mut new, mut dropped) = (Vec::new(), 0);
         for signed in entries {
-            if members.revoked.has(&signed) || members.unchecked.contains(&signed) {
+            if self.members.revoked.has(&signed) || self.members.unchecked.contains(&signed) {
                 continue;
             }
-            match Revocation::open(&signed, &self.config.repository, &members.keys) {
-                Some(entry) => {
-                    Arc::make_mut(&mut members.revoked).add(signed.clone(), entry.clone());
-                    members.digest = None;
-                    new.push((signed, entry));
+            let notice = Revocation::open(&signed, &self.config.repository, &self.members.keys);
+            let is_refused = is_received
+                && notice.as_ref().is_some_and(|notice| {
+                    let revoked = &self.members.revoked;
+                    self.is_undone(notice)
+                        || revoked.unlisted() >= MAX_UNLISTED && !revoked.is_listed(notice)
+                        || revoked.notices().len() >= MAX_ACCESS_HASHES
+                });
+            let members = &mut self.members;
+            match notice {
+                Some(_) if is_refused => {}
+                Some(notice) => {
+                    if Arc::make_mut(&mut members.revoked).add(signed.clone(), notice.clone()) {
+                        members.digest = None;
+                        new.push((signed, notice));
+                    }
                 }
                 None if members.unchecked.len() < MAX_UNCHECKED => _ = members.unchecked.insert(signed),
                 None => dropped += 1,
@@ -163,20 +226,27 @@ impl Engine {
         (new, dropped)
     }
 
-    /// Entries without an effect, because no present key signed them. If a key was replaced, a seed can sign them again.
-    pub fn void_revocations(&self) -> impl Iterator<Item = &Signed> {
-        self.members.unchecked.iter()
-    }
-
     /// Other keys sign from now on: entries of before may be void, and others may count that nobody could check.
     pub(super) fn check_entries_again(&mut self, now: Now) {
-        let before = std::mem::take(&mut self.members.revoked);
+        let empty = Revoked::new(self.config.repository, self.members.revoked.list().clone());
+        let before = std::mem::replace(&mut self.members.revoked, Arc::new(empty));
         self.members.digest = None;
         let mut all = std::mem::take(&mut self.members.unchecked);
         all.extend(before.signed().cloned());
-        let mut new = self.take_entries(all.iter().cloned().collect()).0;
-        all.retain(|signed| !self.members.revoked.has(signed));
-        self.members.unchecked = all;
+        let mut new = self.take_entries(all.iter().cloned().collect(), !self.config.is_seed).0;
+        self.members.unchecked.retain(|signed| !before.has(signed));
+        let void = before.notices().iter().filter(|(signed, _)| !self.members.revoked.has(signed));
+        if self.config.is_seed {
+            // Nodes with 0.1.0 know no access list.
+            let notices = void.map(|(_, notice)| notice.clone()).collect();
+            self.sign_revocations(notices);
+        } else {
+            let unlisted = void.filter(|(_, notice)| !before.is_listed(notice));
+            self.members.retired = unlisted.map(|(signed, _)| signed.clone()).take(MAX_UNCHECKED).collect();
+            for seed in self.seeds() {
+                self.hand_over_retired(&seed);
+            }
+        }
         new.retain(|(signed, _)| !before.has(signed));
         self.members.has_unsaved = true;
         self.revoked_more(None, &new, now);
@@ -188,6 +258,8 @@ impl Engine {
             return;
         }
         self.members.has_unsaved = true;
+        let revoked = &self.members.revoked;
+        self.members.serials.retain(|peer, serial| revoked.valid_serial(peer) < *serial);
         // Before sessions end: who is shut out must not come back at once.
         self.update_door(now);
         let entries: Vec<Signed> = new.iter().map(|(signed, _)| signed.clone()).collect();
@@ -210,7 +282,7 @@ impl Engine {
             ShutOut::Ticket { name, with_machines: false, .. } => (None, format!("the ticket {name} was closed")),
             ShutOut::Ticket { name, .. } => (None, format!("the ticket {name} and its machines were revoked")),
             ShutOut::Once(_) => (None, "a ticket for one machine was closed".to_owned()),
-            ShutOut::Later(_) => (None, "something was revoked that only a later version of Updraft knows".to_owned()),
+            ShutOut::Grant { .. } | ShutOut::Later(_) => return,
         };
         self.emit(EventKind::MemberRevoked, peer, text);
     }
@@ -233,12 +305,17 @@ impl Engine {
         }
     }
 
-    /// A seed removes from its ledger who was shut out.
+    /// Moves the revoked machines from a seed's fleet to its record of them.
     pub(in crate::engine) fn forget_revoked(&mut self) {
         let revoked = &self.members.revoked;
         let gone = self.fleet().iter().filter(|(peer, node)| revoked.shuts_out(peer, node.terms.as_ref()));
         let gone: Vec<PeerId> = gone.map(|(peer, _)| peer.clone()).collect();
         for peer in gone {
+            if let Some(terms) = self.fleet.registry.terms().get(&peer).cloned() {
+                let name = self.fleet().get(&peer).and_then(|node| node.status.name.clone());
+                self.members.access.revoked_machines.insert(peer.clone(), RevokedMachineRecord { name, terms });
+                self.members.has_unsaved = true;
+            }
             self.fleet.registry.forget(&peer);
             self.release_turn(&peer);
         }

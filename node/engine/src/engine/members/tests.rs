@@ -241,7 +241,9 @@ fn what_the_next_key_signed_waits_for_the_metadata_that_names_it() {
     machine.replace_key(2);
     assert_eq!(machine.shows(), Some((Some(&grant(2)), false)));
     assert_eq!(shut_out(&machine), [false, true], "a thief may have had the old key");
-    assert!(machine.engine.void_revocations().eq([&entry(5, 1)]));
+    let handed_over = ControlMessage::Revoked(vec![entry(5, 1)]);
+    let is_handed_over = |effect: &Effect| matches!(effect, Effect::Swarm(SwarmEffect::Control { message, .. }) if *message == handed_over);
+    assert!(machine.effects.iter().any(is_handed_over), "the seed may never have heard of it");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Duplicate identities: two running machines with the same peer id or the same signing keys.
 //!
-//! Clones of a disk image share a peer id, and would replace each other's sessions for ever, so one of them gets a new
-//! identity. Two seeds with the same keys would contradict each other, and all installs would stop. They keep their
+//! Clones of a disk image share a peer id, and would replace each other's sessions for ever, so the one that the seed saw
+//! later gets a new identity. Two seeds with the same keys would contradict each other, and all installs would stop. They keep their
 //! keys, and alert their operators. If they also share a peer id, they never connect to each other, and only members
 //! that see both can notify them. A member's claim may be false, so there is no alarm until the other seed connects or
 //! signs something.
@@ -58,8 +58,11 @@ impl Engine {
             self.push(SwarmEffect::Control { peer: peer.clone(), message });
         }
         if is_clone {
-            let text = "two running machines have this identity, as after copying a disk or a data directory; one of them was told to make itself a new one";
-            self.emit(EventKind::IdentityShared, Some(peer), text.to_owned());
+            let text = format!(
+                "two running machines have the identity of {}, as after copying a disk or a data directory; the later one was told to make itself a new one",
+                self.machine_name(peer)
+            );
+            self.emit(EventKind::IdentityShared, Some(peer), text);
             self.push(SwarmEffect::Disconnect { peer: peer.clone() });
         }
         is_clone

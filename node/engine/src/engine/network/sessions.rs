@@ -195,9 +195,7 @@ impl Engine {
         self.on_head(peer, head, sha256, now);
         self.gossip_evidence(Some(peer));
         self.send_brakes(peer);
-        if let Some(grant) = self.peers.member(peer).and_then(|member| member.grant.as_ref()) {
-            self.fetch.set_products(peer, &grant.terms.products);
-        }
+        self.fetch.set_products(peer, &self.products_of_peer(peer));
         let outcome = self.fetch.connected(peer, self.peers.is_seed(peer));
         self.classify_peer(peer);
         self.apply_outcome(outcome, now);

@@ -9,7 +9,7 @@ use semver::Version;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::members::Standing;
 use updraft_protocol::names::Product;
-use updraft_protocol::node_status::NodeStatus;
+use updraft_protocol::node_status::{Label, NodeStatus};
 use updraft_protocol::outcome::{InstallOutcome, InstallReport, truncate_message};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::release::Release;
@@ -139,9 +139,8 @@ impl Engine {
     /// ticket does not cover are ignored.
     pub(crate) fn on_status(&mut self, peer: &PeerId, mut status: NodeStatus, now: Now) {
         if self.fleet.rates.get_mut(peer).is_some_and(|rate| rate.take(1, now.mono_ms)) {
-            if let Some(grant) = self.peers.member(peer).and_then(|member| member.grant.as_ref()) {
-                status.products.retain(|(product, _), _| grant.terms.covers(product));
-            }
+            let allowed = self.products_of_peer(peer);
+            status.products.retain(|(product, _), _| allowed.is_empty() || allowed.contains(product));
             self.record_status(peer, status, now);
         }
     }
@@ -150,6 +149,7 @@ impl Engine {
     pub(crate) fn record_status(&mut self, peer: &PeerId, status: NodeStatus, now: Now) {
         let view = self.catalog.view().cloned();
         self.emit_unhealthy(peer, &status, now);
+        self.note_renaming(peer, status.name.as_ref());
         let policy_of = |followed: &_| view.as_ref()?.channels.get(followed).map(AsRef::as_ref);
         for ReportedAttempt { product, attempt, is_new_artifact } in
             self.fleet.registry.apply_status(peer, status, policy_of, now.wall)
@@ -171,6 +171,15 @@ impl Engine {
             }
         }
         self.invalidate_groups(peer);
+    }
+
+    /// Records that a machine has changed its name. A stolen machine could otherwise hide behind a decoy.
+    fn note_renaming(&mut self, peer: &PeerId, name: Option<&Label>) {
+        let Some(node) = self.fleet().get(peer).filter(|node| node.first_name.is_none()) else { return };
+        let Some(old) = node.status.name.clone().filter(|old| Some(old) != name) else { return };
+        let text = format!("{old} ({}) now calls itself {}", peer.short(), name.map_or("nothing", Label::as_str));
+        self.emit(EventKind::MemberRenamed, Some(peer), text);
+        self.fleet.registry.edit(peer, |node| node.first_name = Some(old));
     }
 
     /// Raises an alarm for a release that `status` newly reports as unhealthy, at most one in `UNHEALTHY_ALARM_INTERVAL_MS`.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use semver::Version;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::head::{EvidenceSummary, Head, InlineFile};
+use updraft_protocol::members::AccessList;
 use updraft_protocol::names::{Channel, Platform, Product, ReleaseId};
 use updraft_protocol::patch::Patch;
 use updraft_protocol::release::{ManifestRef, Release};
@@ -45,6 +46,8 @@ impl From<&Patch> for DownloadTarget {
 #[derive(Debug, Clone)]
 pub struct CatalogView {
     pub trusted: TrustedMetadata,
+    /// The access list for the next signature, if it differs from the signed one. Set only in a view that a seed signs.
+    pub next_access: Option<Arc<AccessList>>,
     /// Every release, oldest version first within a product.
     pub releases: Vec<Arc<Release>>,
     /// Every listed patch that this version of Updraft can apply.
@@ -83,6 +86,7 @@ impl CatalogView {
         files: &BTreeMap<Digest, Arc<Vec<u8>>>,
     ) -> Self {
         let mut view = Self {
+            next_access: None,
             releases: Vec::new(),
             patches: Vec::new(),
             channels: BTreeMap::new(),

@@ -17,7 +17,6 @@ use crate::control::members::RevokeRequest;
 use crate::control::messages::{ApiResponse, ErrorBody, ErrorCode};
 use crate::control::results::{ClosedTicket, RevokeView, RevokedMachine};
 use crate::control::views::Schema;
-use crate::engine::peers::peer_of;
 use crate::publisher::keys::KeysError;
 use crate::publisher::publisher_keys::PublisherKeys;
 use crate::runtime::Runtime;
@@ -30,6 +29,8 @@ const KEY_HINT: &str = "name a private key of the role `members`; `updraft key l
 #[derive(Debug, Default)]
 struct Known {
     name: Option<Label>,
+    /// The name with which it enrolled, if it has changed that.
+    first_name: Option<Label>,
     /// Of the ticket with which it has joined.
     terms: Option<Terms>,
     is_seed: bool,
@@ -49,7 +50,10 @@ struct Plan {
 /// The machine that a person means. Its whole id names it also if nobody knows it here.
 fn find(name: &str, known: &BTreeMap<PeerId, Known>) -> Result<PeerId, ErrorBody> {
     let whole = name.parse::<PeerId>().ok().filter(|peer| peer.ed25519().is_some());
-    let called = known.iter().filter(|(peer, machine)| matches_name(peer, machine.name.as_ref(), name));
+    let is_called = |(peer, machine): &(&PeerId, &Known)| {
+        matches_name(peer, machine.name.as_ref(), name) || matches_name(peer, machine.first_name.as_ref(), name)
+    };
+    let called = known.iter().filter(is_called);
     let peer = whole.map_or_else(|| unique_match(called.map(|(peer, _)| peer.clone()).collect(), name), Ok)?;
     if known.get(&peer).is_some_and(|machine| machine.is_seed) {
         let body = failure(format!("{name} is a seed, and owns the repository: it cannot be revoked"));
@@ -176,26 +180,28 @@ impl Runtime {
             RevokedMachine { peer_id, name }
         };
         let machines = machines.into_iter().map(machine).collect();
-        Ok(ApiResponse::Revoke(RevokeView { schema: Schema, machines, tickets, warnings }))
+        Ok(ApiResponse::Revoke(RevokeView { schema: Schema, machines, tickets, undone: Vec::new(), warnings }))
     }
 
     /// A peer knows who is connected, and only a seed knows names.
     fn known_machines(&self) -> BTreeMap<PeerId, Known> {
         let own = Some(self.peer_id.clone()).filter(|_| self.config.role == NodeRole::Seed);
-        let of_ticket = self.storage.ticket.iter().flat_map(|ticket| &ticket.addresses);
-        let seeds = of_ticket.filter_map(|address| peer_of(address)).chain(own);
+        let seeds = self.engine.listed_seeds().iter().cloned().chain(own);
         let seeds = seeds.map(|peer| (peer, Known { is_seed: true, ..Known::default() }));
-        let gone = self.engine.revoked().machines().iter().map(|peer| (peer.clone(), Known::default()));
+        let gone = self.engine.revoked().notices().values().filter_map(|notice| match &notice.shut_out {
+            ShutOut::Machine(peer) => Some((peer.clone(), Known::default())),
+            _ => None,
+        });
         let sessions = self.engine.peer_views().into_iter().map(|view| {
             let member = view.session.member;
             let is_seed = member.standing == Standing::Seed;
-            (view.peer, Known { name: None, terms: member.grant.map(|grant| grant.terms), is_seed })
+            (view.peer, Known { terms: member.grant.map(|grant| grant.terms), is_seed, ..Known::default() })
         });
         let mut known = BTreeMap::<PeerId, Known>::new();
         known.extend(gone.chain(seeds).chain(sessions));
         for (peer, node) in self.engine.fleet() {
             let machine = known.entry(peer.clone()).or_default();
-            machine.name.clone_from(&node.status.name);
+            (machine.name, machine.first_name) = (node.status.name.clone(), node.first_name.clone());
             // One that was forgotten and came back is known by its grant alone.
             machine.terms = node.terms.clone().or(machine.terms.take());
         }
@@ -245,8 +251,12 @@ mod tests {
 
     /// A seed, two machines of one ticket, and one of another.
     fn known() -> BTreeMap<PeerId, Known> {
-        let machine =
-            |number: u8, terms| Known { name: Some(label(&format!("pc-{number}"))), terms, is_seed: number == 0 };
+        let machine = |number: u8, terms| Known {
+            name: Some(label(&format!("pc-{number}"))),
+            first_name: None,
+            terms,
+            is_seed: number == 0,
+        };
         let terms = [None, Some(terms("acme", 0)), Some(terms("acme", 1)), Some(terms("default", 0))];
         (0..).zip(terms).map(|(number, terms)| (peer(number), machine(number, terms))).collect()
     }
@@ -288,9 +298,18 @@ mod tests {
     }
 
     #[test]
+    fn a_name_that_a_decoy_has_taken_over_is_ambiguous() {
+        let stolen = Known { name: Some(label("printer")), first_name: Some(label("laptop-7")), ..Known::default() };
+        let decoy = Known { name: Some(label("laptop-7")), ..Known::default() };
+        let known = BTreeMap::from([(peer(1), stolen), (peer(2), decoy)]);
+        assert_eq!(find("laptop-7", &known).map_err(|body| body.code), Err(ErrorCode::Error));
+        assert_eq!(find("printer", &known).ok(), Some(peer(1)));
+    }
+
+    #[test]
     fn a_ticket_for_one_machine_takes_no_other_along() {
         let terms = Terms { once: Some(7), ..terms("default", 0) };
-        let machine = Known { name: Some(label("till-7")), terms: Some(terms), is_seed: false };
+        let machine = Known { name: Some(label("till-7")), terms: Some(terms), ..Known::default() };
         let known = BTreeMap::from([(peer(1), machine)]);
         let request = RevokeRequest { machines: vec!["till-7".to_owned()], ..RevokeRequest::default() };
         let plan = Plan::new(&request, &known, &Revoked::default()).expect("known");

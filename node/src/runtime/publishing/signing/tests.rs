@@ -91,7 +91,7 @@ async fn the_request_of_a_disconnected_client_is_not_signed() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     drop(NodeStorage::create(scratch.path(), &["app".parse().expect("a name")]).expect("a new repository"));
     let node = start_offline(NodeConfig::new(scratch.path(), NodeRole::Seed).expect("valid")).await.expect("started");
-    let admit = || ApiRequest::Guests { admitted: true };
+    let admit = || ApiRequest::Guests(crate::control::members::GuestsRequest::all());
     let (sender, client) = reply::channel();
     drop(client);
     node.calls.send(ApiCall { request: admit(), files: Vec::new(), reply: sender }).await.expect("it runs");
