@@ -119,11 +119,11 @@ fn scripts_decide_correctly(browser: &mut Browser) {
 
     // The node decides the health, and the page shows the worst.
     for (healths, expected) in [
-        (["healthy", "healthy"], "Yes, none is under way"),
+        (["healthy", "healthy"], "None is under way"),
         (["healthy", "unknown"], "No results"),
         (["healthy", "progressing"], "1 under way"),
         (["progressing", "degraded"], "Some failures"),
-        (["paused", "halted"], "No, 1 channel is halted"),
+        (["paused", "halted"], "1 channel is halted"),
     ] {
         let row =
             |health| json!({ "version": "1.0.0", "outcomes": {}, "progress": { "health": health, "offers": [] } });
@@ -179,7 +179,7 @@ fn changes_a_rollout(browser: &mut Browser) {
         if button == "Pause" {
             // On a phone, each view says so.
             browser.press("1");
-            browser.wait_for_text("Rollouts: No, 1 channel is paused");
+            browser.wait_for_text("Rollouts: 1 channel is paused");
             browser.press("2");
         }
     }

@@ -40,7 +40,7 @@ function story(node, product, { channels, status, as_of: now }) {
   const { title, todo, command: line } = explain({ ...product, id: node.peer_id });
   const answer = opens_at
     ? ['It updates ', h('b', {}, when(opens_at, now)), `, in ${duration(secondsBetween(now, opens_at))}.`]
-    : { current: 'It is up to date.', unhealthy: 'Its service does not work.', failed: 'At the next retry, if the problem is solved by then.', installing: 'It is updating now.', waiting: 'Automatically, as soon as nothing blocks it.', offline: 'When it connects again.', gone: 'Unknown: the machine does not connect.' }[state] ?? 'Not until an operator acts.';
+    : { current: 'It is up to date.', unhealthy: 'Its service does not work.', failed: 'It updates at the next retry, if the problem is solved by then.', installing: 'It is updating now.', waiting: 'It updates as soon as nothing blocks it.', offline: 'It updates when it connects again.', gone: 'It has not connected for a long time.' }[state] ?? 'It does not update until an operator acts.';
   // Only the machine itself knows all its gates, and only a seed notes when an install ended.
   const isHere = node.peer_id === status.peer_id;
   const conditions = isHere && status.subscriptions.find(isThis)?.gates;

@@ -12,15 +12,15 @@ export const TITLE = 'Rollouts';
 
 // For each health that the node reports, the worst first: its tone, its name, and the answer to the question.
 const HEALTH = {
-  halted: ['bad', 'Halted', 'No. NAME is halted.'],
-  paused: ['bad', 'Paused', 'No. NAME is paused.'],
-  failing: ['warn', 'Many failures', 'No. A release of PRODUCT has failed on FAILED.'],
-  stalled: ['warn', 'Stalled', 'No. The rollout of NAME needs you.'],
-  degraded: ['warn', 'Some failures', 'Not everywhere. A release of PRODUCT has failed on FAILED.'],
-  rolling_back: ['busy', 'Rolling back', 'Not yet. Machines roll back to NAME.'],
-  progressing: ['busy', 'Under way', 'So far. NAME is on its way, and no failure stands.'],
-  unknown: ['done', 'No results', 'Unknown. No machine has reported a success with NAME.'],
-  healthy: ['done', 'Healthy', 'Yes. The newest releases work, and all machines may install them.'],
+  halted: ['bad', 'Halted', 'NAME is halted.'],
+  paused: ['bad', 'Paused', 'NAME is paused.'],
+  failing: ['warn', 'Many failures', 'A release of PRODUCT has failed on FAILED.'],
+  stalled: ['warn', 'Stalled', 'The rollout of NAME needs you.'],
+  degraded: ['warn', 'Some failures', 'A release of PRODUCT has failed on FAILED.'],
+  rolling_back: ['busy', 'Rolling back', 'Machines roll back to NAME.'],
+  progressing: ['busy', 'Under way', 'NAME is on its way, and no failure stands.'],
+  unknown: ['done', 'No results', 'No machine has reported a success with NAME.'],
+  healthy: ['done', 'Healthy', 'The newest releases work, and all machines may install them.'],
 };
 const ORDER = Object.keys(HEALTH);
 
@@ -47,9 +47,9 @@ export function answer(overview) {
   if (all.length === 0) return { text: 'There is none' };
   const [{ health, tone, title }] = all;
   const number = all.filter((channel) => channel.health === health).length;
-  if (tone === 'bad') return { text: `No, ${plural(number, 'channel is', 'channels are')} ${health}`, tone };
+  if (tone === 'bad') return { text: `${plural(number, 'channel is', 'channels are')} ${health}`, tone };
   if (tone === 'warn') return { text: title, tone };
-  return { text: { progressing: `${count(number)} under way`, healthy: 'Yes, none is under way' }[health] ?? title };
+  return { text: { progressing: `${count(number)} under way`, healthy: 'None is under way' }[health] ?? title };
 }
 
 function number(value, text, href) {
