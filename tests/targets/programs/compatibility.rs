@@ -87,6 +87,15 @@ impl RecordedNodes {
         ticket
     }
 
+    /// Ends the halt that follows the recorded rollback of the only machine. It would race with the next install.
+    fn resume_halted_release(&self) {
+        let is_halted =
+            || PROGRAM.json(&self.path(MACHINE), ["channel", "show", "editor"])["channels"][0]["is_halted"] == true;
+        until("the halt", || is_halted().then_some(()));
+        PROGRAM.json(&self.path(SEED), ["channel", "resume", "editor", "1.1.0"]);
+        until("the end of the halt", || (!is_halted()).then_some(()));
+    }
+
     /// Replays a recorded request: a command, a call of the HTTP server, or a call of the local API.
     fn replay(&self, node: &str, request: &str, body: &Value) -> Value {
         let data_dir = self.path(node);
@@ -154,6 +163,9 @@ fn a_seed_and_a_machine_resume_where_they_stopped_and_respond_as_they_did() {
         let answers = fs::read_to_string(recording.join("answers.json")).expect("it was recorded");
         let answers: Vec<(String, String, Value, Value)> = serde_json::from_str(&answers).expect("JSON");
         for (node, request, body, then) in answers {
+            if request == "POST /v1/unhold" {
+                site.resume_halted_release();
+            }
             let now = site.replay(&node, &request, &body);
             // A value that was unknown may be known now, and the other way round.
             let is_kept: IsKept =
