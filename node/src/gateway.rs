@@ -62,7 +62,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use updraft_protocol::digest::Digest;
-use updraft_protocol::members::{ArtifactKey, Refusal, Signed, Terms};
+use updraft_protocol::members::{ArtifactKey, Refusal, Signed, TicketClaims};
 use updraft_protocol::names::Product;
 use updraft_protocol::time::UtcTime;
 
@@ -159,7 +159,7 @@ pub(crate) trait ServedRepository: Send + Sync + 'static {
     fn is_guest_product(&self, product: &Product) -> bool;
 
     /// Verifies an access token and returns its claims. `None` if the token is invalid, or no longer valid.
-    fn token_claims(&self, token: &Signed) -> Option<Terms>;
+    fn token_claims(&self, token: &Signed) -> Option<TicketClaims>;
 
     /// Handles an [admission request](crate::common::admission::AdmissionRequest) from a machine at this address. Reads private keys
     /// through [`run_blocking`].

@@ -362,8 +362,8 @@ impl Runtime {
     }
 
     async fn swarm_effect(&mut self, effect: SwarmEffect) {
-        if let SwarmEffect::SetAdmission(door) = &effect {
-            self.http_backend.set(|snapshot| snapshot.admission = Some(door.clone()));
+        if let SwarmEffect::SetAdmission(policy) = &effect {
+            self.http_backend.set(|snapshot| snapshot.admission = Some(policy.clone()));
         }
         for effect in self.key_before(&effect).into_iter().chain([effect]) {
             if self.swarm.send(effect).await.is_err() {

@@ -3,7 +3,7 @@
 //! A ticket is `updraft1:` and base32 (RFC 4648 alphabet in lower case, no padding) of a protobuf message and a
 //! checksum of four bytes. The checksum catches typing errors, not forgery: a ticket travels over a trusted channel,
 //! and both ends can compare its [`Ticket::fingerprint`]. Altered addresses cannot change what the joining node trusts;
-//! an altered hash can. With a [`Pass`], a ticket is a secret: any holder can enrol a machine.
+//! an altered hash can. With a [`TicketSecret`], a ticket is a secret: any holder can enrol a machine.
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,7 +13,7 @@ use prost::Message;
 
 use crate::digest::Digest;
 use crate::limits::{MAX_ADDRESS_BYTES, MAX_PEER_ADDRESSES, MAX_TICKET_CHARS, MAX_TICKET_WEB_SEEDS};
-use crate::members::Pass;
+use crate::members::TicketSecret;
 
 const PREFIX: &str = "updraft1:";
 const CHECKSUM_BYTES: usize = 4;
@@ -50,7 +50,7 @@ pub struct Ticket {
     /// The ed25519 public key that verifies the seed's grants. Used until the joining node has the metadata.
     pub members_key: [u8; 32],
     /// The secret with which a machine enrols as a member; `None` in a ticket for guests.
-    pub pass: Option<Pass>,
+    pub pass: Option<TicketSecret>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -69,9 +69,9 @@ struct WireTicket {
     web_seeds: Vec<String>,
     #[prost(bytes = "vec", tag = "7")]
     members_key: Vec<u8>,
-    /// The terms of the ticket's `Pass`. Empty in a ticket for guests.
+    /// The claims of the ticket's `TicketSecret`. Empty in a ticket for guests.
     #[prost(string, tag = "8")]
-    terms: String,
+    claims: String,
     #[prost(bytes = "vec", tag = "9")]
     secret: Vec<u8>,
 }
@@ -101,7 +101,7 @@ impl fmt::Display for Ticket {
             addresses: self.addresses.clone(),
             web_seeds: self.web_seeds.clone(),
             members_key: self.members_key.to_vec(),
-            terms: self.pass.as_ref().map(|pass| pass.terms.clone()).unwrap_or_default(),
+            claims: self.pass.as_ref().map(|pass| pass.claims.clone()).unwrap_or_default(),
             secret: self.pass.as_ref().map(|pass| pass.secret.to_vec()).unwrap_or_default(),
         }
         .encode_to_vec();
@@ -144,9 +144,9 @@ impl FromStr for Ticket {
         let digest =
             |bytes: &[u8]| Digest::try_from(bytes).map_err(|_| TicketError::Invalid("a digest is not 32 bytes"));
         let key = |bytes: Vec<u8>| bytes.try_into().map_err(|_| TicketError::Invalid("a key is not 32 bytes"));
-        let pass = match wire.terms {
-            terms if terms.is_empty() => None,
-            terms => Some(Pass { terms, secret: key(wire.secret)? }),
+        let pass = match wire.claims {
+            claims if claims.is_empty() => None,
+            claims => Some(TicketSecret { claims, secret: key(wire.secret)? }),
         };
         Ok(Self {
             repository: digest(&wire.repository)?,
@@ -175,7 +175,7 @@ mod tests {
             addresses: vec!["/ip4/192.0.2.1/tcp/4001/p2p/12D3KooW".to_owned()],
             web_seeds: vec!["https://cdn.example.com/updates/".to_owned()],
             members_key: [7; 32],
-            pass: Some(Pass { terms: r#"{"ticket":"default","number":0}"#.to_owned(), secret: [8; 32] }),
+            pass: Some(TicketSecret { claims: r#"{"ticket":"default","number":0}"#.to_owned(), secret: [8; 32] }),
         }
     }
 

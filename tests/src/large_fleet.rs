@@ -20,7 +20,7 @@ use updraft_protocol::time::UtcTime;
 
 use crate::cluster::{Cluster, call, product, until_free};
 use crate::now;
-use updraft_simulation::repository::members::terms;
+use updraft_simulation::repository::members::claims;
 
 /// The release that most machines run.
 const OLD: &str = "1.0.0";
@@ -129,7 +129,7 @@ fn node(number: u32, now: UtcTime) -> (PeerId, NodeRecord) {
     let node = NodeRecord {
         first_seen: now.plus_days(-100),
         last_seen: if is_gone { now.plus_days(-20) } else { now },
-        terms: Some(terms(DEFAULT_TICKET)),
+        claims: Some(claims(DEFAULT_TICKET)),
         status,
         products: [(followed, ProductRecord { runs, last: Some(last), ..ProductRecord::default() })]
             .into_iter()

@@ -385,7 +385,7 @@ impl Engine {
         }
         self.turns.granted = saved.turns;
         self.devices.restore(saved.devices);
-        self.tend_members(now);
+        self.review_members(now);
     }
 
     fn push(&mut self, effect: impl Into<Effect>) {
@@ -439,7 +439,7 @@ impl Engine {
             self.remind(now);
         }
         self.check_timers(now);
-        self.tend_members(now);
+        self.review_members(now);
         self.check_turns(now);
         self.resign(now);
         self.reconcile(now);

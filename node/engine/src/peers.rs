@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
-use updraft_protocol::members::{Member, Refusal, Standing};
+use updraft_protocol::members::{Member, MemberRole, Refusal};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::Hello;
 
@@ -91,7 +91,7 @@ struct KnownPeer {
     /// The peer is a bootstrap peer: the ticket names it, or it proved to be a seed.
     is_bootstrap: bool,
     /// The peer's role in its last session.
-    role: Option<Standing>,
+    role: Option<MemberRole>,
     /// Time at which the peer last had a session with this node.
     seen_ms: Option<u64>,
     /// The neighbour that first reported the peer; `None` once this node has reached the peer, or if it discovered the
@@ -180,7 +180,7 @@ impl PeerManager {
             return None;
         }
         let position = known.instances.iter().position(|(seen, _)| *seen == instance);
-        let is_seed = session.member.standing == Standing::Seed;
+        let is_seed = session.member.role == MemberRole::Seed;
         if let Some(at) = known.clones.iter().position(|clone| *clone == instance) {
             known.clones.remove(at);
             return other;
@@ -203,8 +203,8 @@ impl PeerManager {
 
     /// Sets this node's role, and whether it has a grant to prove it. A member without a grant dials only the peers of
     /// its ticket.
-    pub(crate) fn set_own_role(&mut self, role: Standing, has_grant: bool) {
-        self.needs_grant = role != Standing::Guest && !has_grant;
+    pub(crate) fn set_own_role(&mut self, role: MemberRole, has_grant: bool) {
+        self.needs_grant = role != MemberRole::Guest && !has_grant;
         self.degree.rescan();
     }
 
@@ -234,8 +234,8 @@ impl PeerManager {
             known.replaced_by = None;
             known.pruned = None;
             known.seen_ms = Some(now_ms);
-            known.role = Some(member.standing);
-            known.is_bootstrap |= member.standing == Standing::Seed;
+            known.role = Some(member.role);
+            known.is_bootstrap |= member.role == MemberRole::Seed;
             // After hole punching, the NAT at this address accepts only this node, so the address must not be shared.
             if outbound && !is_punched {
                 known.addresses.add_verified(&address);
@@ -398,9 +398,7 @@ impl PeerManager {
     /// each role the oldest session first.
     pub(crate) fn ready_by_trust(&self) -> Vec<PeerId> {
         let mut ready = self.ready();
-        ready.sort_by_cached_key(|peer| {
-            self.sessions.get(peer).map(|session| (session.member.standing, session.since_ms))
-        });
+        ready.sort_by_cached_key(|peer| self.sessions.get(peer).map(|session| (session.member.role, session.since_ms)));
         ready
     }
 
@@ -420,7 +418,7 @@ impl PeerManager {
 
     /// Whether the peer is a connected seed.
     pub(crate) fn is_seed(&self, peer: &PeerId) -> bool {
-        self.member(peer).is_some_and(|member| member.standing == Standing::Seed)
+        self.member(peer).is_some_and(|member| member.role == MemberRole::Seed)
     }
 
     /// Dialable addresses of a peer.

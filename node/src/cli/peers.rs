@@ -7,7 +7,7 @@ use super::output::{Painter, Style, printable};
 use super::table::{Cell, Table};
 use super::{CommandError, ExitCode, GlobalArgs, Output, api};
 use crate::control::messages::ApiRequest;
-use crate::control::views::{PeerRow, PeersView, Standing};
+use crate::control::views::{MemberRole, PeerRow, PeersView};
 
 #[derive(Debug, Args)]
 pub(crate) struct PeersArgs {
@@ -56,9 +56,9 @@ fn render(view: &PeersView, painter: Painter) -> String {
         table.row(vec![
             Cell::new(peer.peer_id.short()),
             Cell::new(match peer.standing {
-                Standing::Seed => "seed",
-                Standing::Member => "member",
-                Standing::Guest => "guest",
+                MemberRole::Seed => "seed",
+                MemberRole::Member => "member",
+                MemberRole::Guest => "guest",
             }),
             Cell::new(address(peer)),
             Cell::number(duration(peer.connected_ms)),
@@ -126,7 +126,7 @@ mod tests {
                 addresses: vec!["/ip4/192.0.2.7/tcp/4880".to_owned()],
                 outbound: true,
                 introduced: false,
-                standing: Standing::Member,
+                standing: MemberRole::Member,
                 agent: "updraft/0.1.0".to_owned(),
                 connected_ms: 61_000,
                 link: LinkView {

@@ -11,7 +11,7 @@ use super::{CommandError, ExitCode, GlobalArgs, Output, api, gc};
 use crate::control::messages::ApiRequest;
 use crate::control::traffic::{ArtifactView, LimitsView, TrafficView, format_copies};
 use crate::control::views::{
-    GateVerdict, HeadView, InstallState, Reachability, ReachabilityView, RepositoryView, Standing, StatusView,
+    GateVerdict, HeadView, InstallState, MemberRole, Reachability, ReachabilityView, RepositoryView, StatusView,
     SubscriptionView,
 };
 use crate::engine::WebSeedView;
@@ -105,7 +105,7 @@ fn repository(repository: &RepositoryView, painter: Painter) -> String {
 
 fn access(view: &StatusView) -> &'static str {
     match (view.standing, view.repository.admits_guests) {
-        (Standing::Guest, _) => "this node is a guest",
+        (MemberRole::Guest, _) => "this node is a guest",
         (_, true) => "for everybody",
         (_, false) => "for members only",
     }

@@ -47,7 +47,7 @@ mod tests {
     use updraft_protocol::peer::PeerId;
     use updraft_protocol::time::UtcTime;
     use updraft_simulation::repository::TestRepository;
-    use updraft_simulation::repository::members::terms;
+    use updraft_simulation::repository::members::claims;
 
     use super::*;
 
@@ -68,7 +68,7 @@ mod tests {
         let now = UtcTime::from_unix(1_800_000_000);
         let (repository, peer) = (TestRepository::new(now), PeerId::from_bytes(&[7; 38]).expect("a valid length"));
         assert_eq!(redact(&format!("join '{}'", repository.ticket(Vec::new()))), "join 'updraft1:[redacted]'");
-        assert!(redact(repository.grant(&peer, terms("site"), now).as_str()).ends_with(".[redacted]"));
+        assert!(redact(repository.grant(&peer, claims("site"), now).as_str()).ends_with(".[redacted]"));
         let harmless = format!("{peer} at /ip4/192.0.2.1/tcp/4880 has {}", Digest::of(b"artifact"));
         assert_eq!(redact(&harmless), harmless);
     }

@@ -8,8 +8,8 @@ use std::path::PathBuf;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use updraft_protocol::digest::Digest;
+pub(crate) use updraft_protocol::members::MemberRole;
 pub use updraft_protocol::members::Refusal;
-pub(crate) use updraft_protocol::members::Standing;
 use updraft_protocol::names::{Channel, Platform, Product};
 use updraft_protocol::node_status::Label;
 use updraft_protocol::peer::PeerId;
@@ -58,7 +58,7 @@ pub struct StatusView {
     pub schema: Schema,
     pub role: NodeRole,
     #[serde(deserialize_with = "if_known")]
-    pub standing: Standing,
+    pub standing: MemberRole,
     /// The reason why a seed refuses to admit this node. `None` if the node is not refused.
     pub refused: Option<Refusal>,
     /// A warning, with advice, that another seed runs with the same keys as this seed. `None` if there is no such
@@ -246,7 +246,7 @@ pub struct PeerRow {
     /// Whether a neighbour introduced the two peers, so that they connected through their routers by hole punching.
     pub introduced: bool,
     #[serde(deserialize_with = "if_known")]
-    pub standing: Standing,
+    pub standing: MemberRole,
     /// The name and version of the peer's program, as reported by the peer.
     pub agent: String,
     pub connected_ms: u64,

@@ -13,7 +13,7 @@ use axum::middleware::Next;
 use axum::response::Response;
 use data_encoding::BASE64;
 use percent_encoding::percent_decode_str;
-use updraft_protocol::members::{Signed, Terms};
+use updraft_protocol::members::{Signed, TicketClaims};
 use updraft_protocol::names::Product;
 
 use super::base_url::has_local_host;
@@ -36,7 +36,7 @@ pub(super) struct HttpCaller {
     /// Whether the caller counts as a guest. Every caller does if the repository admits guests.
     is_guest: bool,
     /// The claims of the caller's token.
-    pub(super) claims: Option<Terms>,
+    pub(super) claims: Option<TicketClaims>,
     /// The token, if it came in the URL.
     path_token: Option<Signed>,
 }

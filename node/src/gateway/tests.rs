@@ -135,11 +135,11 @@ impl ServedRepository for FakeRepository {
         self.admits_guests
     }
 
-    fn token_claims(&self, token: &Signed) -> Option<Terms> {
+    fn token_claims(&self, token: &Signed) -> Option<TicketClaims> {
         let text = BASE64URL_NOPAD.decode(token.as_str().strip_suffix(".AA")?.as_bytes()).ok()?;
         let (name, product) = str::from_utf8(&text).ok()?.split_once('/')?;
         let products = product.parse().ok().into_iter().collect();
-        Some(Terms { products, ..Terms::new(name.parse().ok()?, 0) })
+        Some(TicketClaims { products, ..TicketClaims::new(name.parse().ok()?, 0) })
     }
 
     fn admit<'a>(&'a self, question: &'a str, _: IpAddr) -> BoxFuture<'a, Result<AdmissionResponse, Refusal>> {

@@ -1,6 +1,6 @@
 //! The admission handshake, the last step in setting up a connection. Higher layers see only admitted nodes.
 //!
-//! The client opens the first stream and presents its [`Credential`]. The server verifies it against its [`Door`], and
+//! The client opens the first stream and presents its [`Credential`]. The server verifies it against its [`AdmissionPolicy`], and
 //! presents its own only to a node that it admits. Then the client verifies that one. So the client waits for one round
 //! trip, and the server for none: its next message follows its response at once.
 
@@ -21,7 +21,7 @@ use libp2p::core::muxing::{StreamMuxer, StreamMuxerBox, StreamMuxerExt as _, Sub
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
-use updraft_protocol::members::{Answer, Credential, Door, MAX_CREDENTIAL_BYTES, Member, Refusal};
+use updraft_protocol::members::{AdmissionPolicy, Answer, Credential, MAX_CREDENTIAL_BYTES, Member, Refusal};
 
 use self::admitted::AdmittedPeers;
 use super::addresses::split_peer;
@@ -49,7 +49,7 @@ pub(super) struct AdmissionControl {
     /// This node's peer id.
     local: PeerId,
     /// The admission policy. Handshakes wait until the engine has set one.
-    policy: watch::Sender<Option<Arc<Door>>>,
+    policy: watch::Sender<Option<Arc<AdmissionPolicy>>>,
     private_keys: KeyLookup,
     admitted: AdmittedPeers,
 }
@@ -60,7 +60,7 @@ impl AdmissionControl {
     }
 
     /// Replaces the admission policy.
-    pub(super) fn set_policy(&self, policy: Arc<Door>) {
+    pub(super) fn set_policy(&self, policy: Arc<AdmissionPolicy>) {
         self.policy.send_replace(Some(policy));
     }
 
@@ -143,15 +143,15 @@ impl AdmissionControl {
     }
 
     /// Waits until the engine has set an admission policy, and returns the current one.
-    async fn policy(&self) -> Arc<Door> {
+    async fn policy(&self) -> Arc<AdmissionPolicy> {
         let mut policies = self.policy.subscribe();
         let policy = policies.wait_for(Option::is_some).await.map(|policy| Option::clone(&policy));
         policy.ok().flatten().expect("the sender is here, and there is a policy")
     }
 
-    fn verify(&self, policy: &Door, peer: &PeerId, credential: &Credential) -> Result<Member, Refusal> {
+    fn verify(&self, policy: &AdmissionPolicy, peer: &PeerId, credential: &Credential) -> Result<Member, Refusal> {
         let peer = translate::peer_to_protocol(peer);
-        let verdict = policy.judge(&peer, credential, SystemTime::now().into(), &*self.private_keys);
+        let verdict = policy.admit(&peer, credential, SystemTime::now().into(), &*self.private_keys);
         verdict.inspect_err(|refusal| tracing::debug!(%peer, ?refusal, "a node is refused admission"))
     }
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{AccessHash, AccessList, Signed, Terms};
+use super::{AccessHash, AccessList, Signed, TicketClaims};
 use crate::digest::Digest;
 use crate::key::{PublicKey, SigningKey};
 use crate::node_status::Label;
@@ -23,7 +23,7 @@ const MAX_LISTED_NUMBERS: u32 = 256;
 /// The subject of a revocation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum ShutOut {
+pub enum RevocationTarget {
     Machine(PeerId),
     /// All tickets of a name up to a number.
     Ticket {
@@ -48,7 +48,7 @@ fn ticket_hash(repository: &Digest, name: &str, number: u32, with_machines: bool
     AccessHash::of(repository, format_args!("ticket {number} {with_machines} {name}"))
 }
 
-impl ShutOut {
+impl RevocationTarget {
     /// The entries that stand for this in an access list.
     pub fn hashes(&self, repository: &Digest) -> Vec<AccessHash> {
         match self {
@@ -70,7 +70,8 @@ impl ShutOut {
 /// The statement of a revocation notice.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revocation {
-    pub shut_out: ShutOut,
+    #[serde(rename = "shut_out")]
+    pub target: RevocationTarget,
     pub at: UtcTime,
 }
 
@@ -94,7 +95,7 @@ impl Revocation {
 
 /// The extent to which the tickets of a name are revoked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Closed {
+pub struct TicketRevocations {
     /// The number of the next ticket: all before it admit no machine.
     pub next: u32,
     /// Grants of tickets with a lower number are not valid any more.
@@ -110,7 +111,7 @@ pub struct Revoked {
     /// The hashes of all notices.
     noticed: BTreeSet<AccessHash>,
     /// The tickets that notices name, also with numbers beyond `MAX_LISTED_NUMBERS`.
-    tickets: BTreeMap<Label, Closed>,
+    tickets: BTreeMap<Label, TicketRevocations>,
     /// Number of notices that the list lacks.
     unlisted: usize,
 }
@@ -140,7 +141,7 @@ impl Revoked {
 
     /// Whether the access list has all that a notice revokes.
     pub fn is_listed(&self, notice: &Revocation) -> bool {
-        notice.shut_out.hashes(&self.repository).iter().all(|hash| self.list.revoked.0.contains(hash))
+        notice.target.hashes(&self.repository).iter().all(|hash| self.list.revoked.0.contains(hash))
     }
 
     /// The number of notices that the access list lacks.
@@ -150,17 +151,17 @@ impl Revoked {
 
     /// Adds a notice whose signature was verified. Returns false if it is known already, or of an unknown kind.
     pub fn add(&mut self, signed: Signed, notice: Revocation) -> bool {
-        if matches!(notice.shut_out, ShutOut::Later(_)) || self.has(&signed) {
+        if matches!(notice.target, RevocationTarget::Later(_)) || self.has(&signed) {
             return false;
         }
-        if let ShutOut::Ticket { name, number, with_machines } = &notice.shut_out {
+        if let RevocationTarget::Ticket { name, number, with_machines } = &notice.target {
             let closed = self.tickets.entry(name.clone()).or_default();
             let next = number.saturating_add(1);
             closed.next = closed.next.max(next);
             closed.ended = closed.ended.max(if *with_machines { next } else { 0 });
         }
         self.unlisted += usize::from(!self.is_listed(&notice));
-        self.noticed.extend(notice.shut_out.hashes(&self.repository));
+        self.noticed.extend(notice.target.hashes(&self.repository));
         self.notices.insert(signed, notice).is_none()
     }
 
@@ -173,7 +174,7 @@ impl Revoked {
         self.noticed.contains(hash) || self.list.revoked.0.contains(hash)
     }
 
-    fn revokes(&self, target: &ShutOut) -> bool {
+    fn revokes(&self, target: &RevocationTarget) -> bool {
         target.hashes(&self.repository).iter().all(|hash| self.contains(hash))
     }
 
@@ -182,12 +183,12 @@ impl Revoked {
     }
 
     pub fn has_machine(&self, peer: &PeerId) -> bool {
-        !self.is_empty() && self.revokes(&ShutOut::Machine(peer.clone()))
+        !self.is_empty() && self.revokes(&RevocationTarget::Machine(peer.clone()))
     }
 
     /// Whether a machine's grants with this serial number are superseded.
     pub fn supersedes(&self, peer: &PeerId, serial: u32) -> bool {
-        !self.is_empty() && self.revokes(&ShutOut::Grant { peer: peer.clone(), serial })
+        !self.is_empty() && self.revokes(&RevocationTarget::Grant { peer: peer.clone(), serial })
     }
 
     /// The lowest serial number of a machine's grants that is not superseded.
@@ -202,27 +203,27 @@ impl Revoked {
     }
 
     /// Whether a ticket admits no further machine.
-    pub fn closes(&self, terms: &Terms) -> bool {
-        self.has_ticket(terms.ticket.as_str(), terms.number, false)
-            || terms.once.is_some_and(|id| self.revokes(&ShutOut::Once(id)))
+    pub fn closes(&self, claims: &TicketClaims) -> bool {
+        self.has_ticket(claims.ticket.as_str(), claims.number, false)
+            || claims.once.is_some_and(|id| self.revokes(&RevocationTarget::Once(id)))
     }
 
     /// Whether a grant or a token with these claims has ended with its ticket.
-    pub fn ends(&self, terms: &Terms) -> bool {
-        self.has_ticket(terms.ticket.as_str(), terms.number, true)
+    pub fn ends(&self, claims: &TicketClaims) -> bool {
+        self.has_ticket(claims.ticket.as_str(), claims.number, true)
     }
 
     /// Whether a machine is revoked, itself or with its ticket.
-    pub fn shuts_out(&self, peer: &PeerId, terms: Option<&Terms>) -> bool {
-        self.has_machine(peer) || terms.is_some_and(|terms| self.ends(terms))
+    pub fn is_revoked(&self, peer: &PeerId, claims: Option<&TicketClaims>) -> bool {
+        self.has_machine(peer) || claims.is_some_and(|claims| self.ends(claims))
     }
 
-    pub fn closed(&self, ticket: &str) -> Closed {
+    pub fn closed(&self, ticket: &str) -> TicketRevocations {
         let known = self.tickets.get(ticket).copied().unwrap_or_default();
         let first_valid = |from: u32, with_machines| {
             (from..u32::MAX).find(|number| !self.has_ticket(ticket, *number, with_machines)).unwrap_or(u32::MAX)
         };
-        Closed { next: first_valid(known.next, false), ended: first_valid(known.ended, true) }
+        TicketRevocations { next: first_valid(known.next, false), ended: first_valid(known.ended, true) }
     }
 
     /// Whether this very notice is known.
@@ -261,9 +262,9 @@ mod tests {
         UtcTime::from_unix(1_800_000_000 + seconds)
     }
 
-    fn add(revoked: &mut Revoked, shut_out: ShutOut, when: i64) -> bool {
+    fn add(revoked: &mut Revoked, target: RevocationTarget, when: i64) -> bool {
         let (repository, key) = (Digest::of(b"repository"), SigningKey::from_seed([1; 32]));
-        let signed = Revocation { shut_out, at: at(when) }.sign(&repository, &key);
+        let signed = Revocation { target, at: at(when) }.sign(&repository, &key);
         assert_eq!(Revocation::open(&signed, &Digest::of(b"another"), &[key.public()]), None);
         let entry = Revocation::open(&signed, &repository, &[key.public()]).expect("signed");
         revoked.add(signed, entry)
@@ -273,37 +274,40 @@ mod tests {
     fn a_closed_ticket_stays_closed_and_its_machines_stay_unless_they_are_shut_out_too() {
         let mut revoked = Revoked::default();
         let name: Label = "acme".parse().expect("a name");
-        let ticket = |number, with_machines| ShutOut::Ticket { name: name.clone(), number, with_machines };
-        let terms = |number| Terms::new(name.clone(), number);
+        let ticket = |number, with_machines| RevocationTarget::Ticket { name: name.clone(), number, with_machines };
+        let claims = |number| TicketClaims::new(name.clone(), number);
         assert!(add(&mut revoked, ticket(1, false), 0));
         assert!(!add(&mut revoked, ticket(1, false), 0), "the same entry");
-        assert!(revoked.closes(&terms(0)) && revoked.closes(&terms(1)) && !revoked.closes(&terms(2)));
-        assert!(!revoked.ends(&terms(0)));
+        assert!(revoked.closes(&claims(0)) && revoked.closes(&claims(1)) && !revoked.closes(&claims(2)));
+        assert!(!revoked.ends(&claims(0)));
         assert!(add(&mut revoked, ticket(0, true), 2));
-        assert!(revoked.ends(&terms(0)) && !revoked.ends(&terms(1)));
+        assert!(revoked.ends(&claims(0)) && !revoked.ends(&claims(1)));
     }
 
     #[test]
     fn a_ticket_for_one_machine_is_closed_without_the_others_of_its_name() {
         let mut revoked = Revoked::default();
-        let terms = |once| Terms { once, ..Terms::new("acme".parse().expect("a name"), 0) };
+        let claims = |once| TicketClaims { once, ..TicketClaims::new("acme".parse().expect("a name"), 0) };
         assert!(add(&mut revoked, serde_json::from_str(r#"{"once":18446744073709551615}"#).expect("an entry"), 0));
-        assert_eq!([Some(u64::MAX), Some(1), None].map(|once| revoked.closes(&terms(once))), [true, false, false]);
+        assert_eq!([Some(u64::MAX), Some(1), None].map(|once| revoked.closes(&claims(once))), [true, false, false]);
     }
 
     #[test]
     fn the_access_list_alone_revokes_what_its_notices_did() {
         let (name, peer): (Label, _) = ("acme".parse().expect("a name"), PeerId::from_bytes(&[7; 4]).expect("an id"));
         let mut noticed = Revoked::default();
-        add(&mut noticed, ShutOut::Ticket { name: name.clone(), number: 1, with_machines: true }, 0);
-        add(&mut noticed, ShutOut::Ticket { name: name.clone(), number: 2, with_machines: false }, 0);
-        add(&mut noticed, ShutOut::Machine(peer.clone()), 0);
-        add(&mut noticed, ShutOut::Grant { peer: peer.clone(), serial: 0 }, 0);
+        add(&mut noticed, RevocationTarget::Ticket { name: name.clone(), number: 1, with_machines: true }, 0);
+        add(&mut noticed, RevocationTarget::Ticket { name: name.clone(), number: 2, with_machines: false }, 0);
+        add(&mut noticed, RevocationTarget::Machine(peer.clone()), 0);
+        add(&mut noticed, RevocationTarget::Grant { peer: peer.clone(), serial: 0 }, 0);
         let list =
             AccessList { revoked: crate::members::AccessHashes(noticed.noticed().clone()), ..AccessList::default() };
         for revoked in [&noticed, &Revoked::new(Digest::ZERO, Arc::new(list))] {
-            assert_eq!(revoked.closed("acme"), Closed { next: 3, ended: 2 });
-            assert_eq!([0, 1, 2].map(|number| revoked.ends(&Terms::new(name.clone(), number))), [true, true, false]);
+            assert_eq!(revoked.closed("acme"), TicketRevocations { next: 3, ended: 2 });
+            assert_eq!(
+                [0, 1, 2].map(|number| revoked.ends(&TicketClaims::new(name.clone(), number))),
+                [true, true, false]
+            );
             assert_eq!((revoked.has_machine(&peer), revoked.valid_serial(&peer)), (true, 1));
         }
     }
@@ -316,9 +320,9 @@ mod tests {
         assert_eq!(revoked.signed().count(), 0);
         let known = r#"{"ticket":{"name":"acme","number":1,"with_machines":true}}"#;
         for text in [later, known] {
-            let shut_out: ShutOut = serde_json::from_str(text).expect("understood");
-            assert_eq!(matches!(shut_out, ShutOut::Later(_)), text == later);
-            assert_eq!(serde_json::to_string(&shut_out).expect("plain data"), text);
+            let target: RevocationTarget = serde_json::from_str(text).expect("understood");
+            assert_eq!(matches!(target, RevocationTarget::Later(_)), text == later);
+            assert_eq!(serde_json::to_string(&target).expect("plain data"), text);
         }
     }
 
@@ -327,10 +331,10 @@ mod tests {
         let peer = |number: u8| PeerId::from_bytes(&[number; 8]).expect("in bounds");
         let (mut one, mut other) = (Revoked::default(), Revoked::default());
         for (number, when) in [(1, 0), (2, 50)] {
-            assert!(add(&mut one, ShutOut::Machine(peer(number)), when));
+            assert!(add(&mut one, RevocationTarget::Machine(peer(number)), when));
         }
         for (number, when) in [(2, 50), (1, 0)] {
-            assert!(add(&mut other, ShutOut::Machine(peer(number)), when));
+            assert!(add(&mut other, RevocationTarget::Machine(peer(number)), when));
         }
         assert_eq!((one.digest(), &one), (other.digest(), &other));
     }

@@ -21,7 +21,7 @@ pub struct Signed(String);
 /// A text that is not a signed statement.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("this is not a signed text of Updraft; copy it again, whole and on one line")]
-pub struct NotSigned;
+pub struct InvalidSignedText;
 
 fn message(kind: &str, repository: &Digest, subject: &str, json: &[u8]) -> Vec<u8> {
     [format!("{kind} {repository} {subject} ").as_bytes(), json].concat()
@@ -64,11 +64,11 @@ impl Signed {
 }
 
 impl FromStr for Signed {
-    type Err = NotSigned;
+    type Err = InvalidSignedText;
 
-    fn from_str(text: &str) -> Result<Self, NotSigned> {
+    fn from_str(text: &str) -> Result<Self, InvalidSignedText> {
         let signed = Self(text.trim().to_owned());
-        if text.len() <= MAX_BYTES && signed.parts().is_some() { Ok(signed) } else { Err(NotSigned) }
+        if text.len() <= MAX_BYTES && signed.parts().is_some() { Ok(signed) } else { Err(InvalidSignedText) }
     }
 }
 

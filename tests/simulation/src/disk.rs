@@ -7,13 +7,13 @@ use updraft_engine::io::{Effect, LiveSettings, MembershipRecord, Now};
 use updraft_engine::metadata::memory::MetadataMemory;
 use updraft_engine::{Engine, EngineConfig, RestoredState};
 use updraft_protocol::digest::Digest;
-use updraft_protocol::members::{DEFAULT_TICKET, Grant, Holder, Standing};
+use updraft_protocol::members::{DEFAULT_TICKET, Grant, GrantSubject, MemberRole};
 use updraft_protocol::names::{Channel, Platform};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::tuf::RoleName;
 
 use crate::product;
-use crate::repository::members::terms;
+use crate::repository::members::claims;
 use crate::repository::{TestKeys, TestRepository};
 
 /// Metadata by file name, and small targets by digest.
@@ -50,10 +50,10 @@ impl StoredFiles {
 }
 
 fn membership(config: &EngineConfig, now: Now) -> MembershipRecord {
-    let (standing, ticket) = if config.is_seed { (Standing::Seed, "seed") } else { (Standing::Member, DEFAULT_TICKET) };
-    let grant = Grant::new(standing, terms(ticket), now.wall);
+    let (role, ticket) = if config.is_seed { (MemberRole::Seed, "seed") } else { (MemberRole::Member, DEFAULT_TICKET) };
+    let grant = Grant::new(role, claims(ticket), now.wall);
     let key = TestKeys::default().key(&RoleName::members());
-    let grant = grant.sign(Holder::Machine(&config.me), &config.repository, &key);
+    let grant = grant.sign(GrantSubject::Machine(&config.me), &config.repository, &key);
     MembershipRecord { grant: Some(grant), ..MembershipRecord::default() }
 }
 

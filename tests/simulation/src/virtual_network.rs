@@ -11,7 +11,7 @@ use updraft_engine::{Engine, EngineConfig};
 use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::Manifest;
-use updraft_protocol::members::Door;
+use updraft_protocol::members::AdmissionPolicy;
 use updraft_protocol::meta::{MetaFile, MetaResponse};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::BlockRange;
@@ -70,7 +70,7 @@ struct VirtualNode {
     start: EngineStart,
     stored: StoredState,
     /// The node's admission policy.
-    admission: Option<Arc<Door>>,
+    admission: Option<Arc<AdmissionPolicy>>,
     /// Every input since the start, if the network records.
     log: Vec<RecordedStep>,
     address: String,
@@ -269,7 +269,7 @@ impl VirtualNetwork {
 
     fn swarm(&mut self, index: usize, effect: SwarmEffect) {
         match effect {
-            SwarmEffect::SetAdmission(door) => self.nodes[index].admission = Some(door),
+            SwarmEffect::SetAdmission(policy) => self.nodes[index].admission = Some(policy),
             SwarmEffect::Dial { peer, addresses } => self.dial(index, peer, addresses),
             SwarmEffect::Disconnect { peer } | SwarmEffect::Ban { peer } => {
                 let Some(other) = self.session(index, &peer) else { return };

@@ -3,12 +3,12 @@
 use std::sync::OnceLock;
 
 use updraft_protocol::key::{PublicKey, SigningKey};
-use updraft_protocol::members::{Answer, Credential, DEFAULT_TICKET, Refusal, Standing, Terms};
+use updraft_protocol::members::{Answer, Credential, DEFAULT_TICKET, MemberRole, Refusal, TicketClaims};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
 
 use updraft_simulation::repository::TestRepository;
-use updraft_simulation::repository::members::terms;
+use updraft_simulation::repository::members::claims;
 
 fn now() -> UtcTime {
     UtcTime::from_unix(1_790_000_000)
@@ -34,11 +34,11 @@ pub fn credential(bytes: &[u8]) -> bool {
     let written = serde_json::to_vec(&shown).expect("plain data");
     assert_eq!(serde_json::from_slice::<Credential>(&written).expect("just written"), shown);
     let private_keys = |_: &[PublicKey]| -> Vec<SigningKey> { vec![repository().members_key()] };
-    let judge = |standing| {
-        let door = repository().door(&newcomer(), standing, now());
-        door.judge(&newcomer(), &shown, now(), &private_keys)
+    let admit = |role| {
+        let policy = repository().admission_policy(&newcomer(), role, now());
+        policy.admit(&newcomer(), &shown, now(), &private_keys)
     };
-    match (judge(Standing::Seed), judge(Standing::Member)) {
+    match (admit(MemberRole::Seed), admit(MemberRole::Member)) {
         (Ok(at_seed), Ok(at_member)) => assert_eq!(at_seed, at_member, "one grant, two words about it"),
         (Ok(new), Err(_)) => assert!(new.is_new && shown.claim.is_some(), "let in without a ticket"),
         (Err(Refusal::Unknown), Err(Refusal::Unknown)) => return false,
@@ -52,10 +52,11 @@ pub fn credential(bytes: &[u8]) -> bool {
 
 /// Credentials to start from.
 pub(super) fn seeds() -> Vec<Vec<u8>> {
-    let grant = |terms| Some(repository().grant(&newcomer(), terms, now()));
-    let claim = |terms: &Terms| repository().ticket_with(terms, Vec::new()).pass.map(|pass| pass.claim(&newcomer()));
-    let endless = terms(DEFAULT_TICKET);
-    let over = Terms { until: Some(now().plus_days(-1)), ..terms("acme") };
+    let grant = |claims| Some(repository().grant(&newcomer(), claims, now()));
+    let claim =
+        |claims: &TicketClaims| repository().ticket_with(claims, Vec::new()).pass.map(|pass| pass.claim(&newcomer()));
+    let endless = claims(DEFAULT_TICKET);
+    let over = TicketClaims { until: Some(now().plus_days(-1)), ..claims("acme") };
     let shown = [
         Credential::default(),
         Credential { grant: grant(endless.clone()), claim: None },

@@ -1,9 +1,9 @@
-//! Who gets in, who is shut out and what each may have: fleets in virtual time.
+//! Enrolment, revocation and entitlements: fleets in virtual time.
 
 use updraft_engine::io::EventKind;
-use updraft_protocol::members::{ShutOut, Terms};
+use updraft_protocol::members::{RevocationTarget, TicketClaims};
 use updraft_simulation::repository::TestRepository;
-use updraft_simulation::repository::members::terms;
+use updraft_simulation::repository::members::claims;
 use updraft_simulation::virtual_network::VirtualNetwork;
 
 mod access_list;
@@ -13,7 +13,7 @@ mod returning_seed;
 mod second_seed;
 mod tickets;
 
-/// A seed and so many machines that it let in. All are connected.
+/// A seed and so many machines that it has enrolled. All are connected.
 fn fleet(machines: usize) -> (VirtualNetwork, TestRepository) {
     let mut network = VirtualNetwork::new(36);
     let repository = TestRepository::new(network.wall());
@@ -33,17 +33,17 @@ fn are_connected(network: &VirtualNetwork, nodes: impl Iterator<Item = usize>) -
     })
 }
 
-fn machine(network: &VirtualNetwork, node: usize) -> ShutOut {
-    ShutOut::Machine(network.id(node).clone())
+fn machine(network: &VirtualNetwork, node: usize) -> RevocationTarget {
+    RevocationTarget::Machine(network.id(node).clone())
 }
 
 /// The first ticket of this name.
-fn ticket(name: &str, with_machines: bool) -> ShutOut {
-    let Terms { ticket: name, number, .. } = terms(name);
-    ShutOut::Ticket { name, number, with_machines }
+fn ticket(name: &str, with_machines: bool) -> RevocationTarget {
+    let TicketClaims { ticket: name, number, .. } = claims(name);
+    RevocationTarget::Ticket { name, number, with_machines }
 }
 
-/// Whether a node knows that these are shut out.
+/// Whether a node knows that these are revoked.
 fn knows(network: &VirtualNetwork, node: usize, machines: &[usize]) -> bool {
     machines.iter().all(|machine| network.admission(node).revoked.has_machine(network.id(*machine)))
 }
@@ -62,8 +62,8 @@ fn a_thousand_machines_without_their_seed_know_within_a_second_who_was_shut_out(
     assert!(network.run_until(30_000, has_neighbours), "they do not find each other");
 
     let stolen: Vec<usize> = (1..=20).map(|number| number * 45).collect();
-    let shut_out: Vec<ShutOut> = stolen.iter().map(|node| machine(&network, *node)).collect();
-    network.revoke(7, &repository, shut_out);
+    let target: Vec<RevocationTarget> = stolen.iter().map(|node| machine(&network, *node)).collect();
+    network.revoke(7, &repository, target);
     let is_over = |n: &VirtualNetwork| {
         let mut others = (1..=MACHINES).filter(|node| !stolen.contains(node));
         stolen.iter().all(|node| n.is_alone(*node)) && others.all(|node| knows(n, node, &stolen))
@@ -78,8 +78,8 @@ fn both_halves_of_a_fleet_learn_whom_the_other_has_shut_out_once_they_meet_again
     let (mut network, repository) = fleet(8);
     network.split(&[5, 6, 7, 8]);
     for (operator, stolen) in [(2, 1), (6, 5)] {
-        let shut_out = machine(&network, stolen);
-        network.revoke(operator, &repository, [shut_out]);
+        let target = machine(&network, stolen);
+        network.revoke(operator, &repository, [target]);
     }
     assert!(network.run_until(1_000, |n| n.is_alone(1) && n.is_alone(5)));
     assert!(!knows(&network, 2, &[5]) && !knows(&network, 6, &[1]));

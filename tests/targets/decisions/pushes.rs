@@ -15,7 +15,7 @@ use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::key::SigningKey;
 use updraft_protocol::manifest::Manifest;
-use updraft_protocol::members::{Member, Terms};
+use updraft_protocol::members::{Member, TicketClaims};
 use updraft_protocol::meta::{MetaFile, MetaRequest, MetaResponse};
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::peer::PeerId;
@@ -25,7 +25,7 @@ use updraft_protocol::time::UtcTime;
 use updraft_protocol::transfer::{ControlMessage, Hello};
 use updraft_protocol::tuf::{RoleName, Targets, sign_role};
 use updraft_simulation::disk::config;
-use updraft_simulation::repository::members::{member, member_with, terms};
+use updraft_simulation::repository::members::{claims, member, member_with};
 use updraft_simulation::repository::{TestKeys, TestRepository, release};
 
 mod publisher;
@@ -48,8 +48,8 @@ fn start() -> UtcTime {
 }
 
 /// A ticket for one product.
-fn only(product: &str) -> Terms {
-    Terms { products: [product.parse().expect("a name")].into(), ..terms("ci") }
+fn only(product: &str) -> TicketClaims {
+    TicketClaims { products: [product.parse().expect("a name")].into(), ..claims("ci") }
 }
 
 /// A seed with one release, `1.0.0`, and a model of its shells.

@@ -6,7 +6,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use updraft_engine::io::{EventKind, OperatorCommand};
 use updraft_engine::publish::policy::{ChannelChange, ChannelSettings, SettingUpdate};
-use updraft_protocol::members::ShutOut;
+use updraft_protocol::members::RevocationTarget;
 use updraft_protocol::node_status::Labels;
 use updraft_simulation::product;
 use updraft_simulation::repository::TestRepository;
@@ -172,15 +172,15 @@ fn a_release_that_cuts_machines_off_the_network_reaches_one_of_a_group() {
 
 #[test]
 fn a_removed_or_revoked_machine_blocks_no_other() {
-    for is_shut_out in [false, true] {
+    for is_member_revoked in [false, true] {
         let mut fleet = RollingFleet::of_web(4, 1, 3);
         fleet.publish("1.1.0");
         let lost = fleet.run_until_one_installs();
         fleet.network.disconnect(lost);
         fleet.run(1_000, 1, |_| false);
         let id = fleet.network.id(lost).clone();
-        if is_shut_out {
-            fleet.network.revoke(0, &fleet.repository, [ShutOut::Machine(id)]);
+        if is_member_revoked {
+            fleet.network.revoke(0, &fleet.repository, [RevocationTarget::Machine(id)]);
         } else {
             fleet.network.command(0, OperatorCommand::ForgetNode(id));
         }

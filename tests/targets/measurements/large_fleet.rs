@@ -17,7 +17,7 @@ use updraft_protocol::rollout::{ChannelPolicy, HaltThreshold};
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::transfer::{ControlMessage, Hello};
 use updraft_simulation::disk::config;
-use updraft_simulation::repository::members::{member, terms};
+use updraft_simulation::repository::members::{claims, member};
 use updraft_simulation::repository::{TestRepository, offering};
 use updraft_tests::cluster::{call, product};
 use updraft_tests::large_fleet;
@@ -76,7 +76,7 @@ fn peer(number: u32) -> PeerId {
 fn machine(number: u32, now: UtcTime) -> (PeerId, NodeRecord) {
     let record = ProductRecord { runs: Some(semver::Version::new(1, 0, 0)), last: None, ..ProductRecord::default() };
     let node = NodeRecord {
-        terms: Some(terms("default")),
+        claims: Some(claims("default")),
         may_vote_since: Some(now.plus_days(-1)),
         status: NodeStatus {
             platform: Some(Platform::any()),

@@ -1,6 +1,6 @@
 //! Membership: the credentials that this node shows, the nodes that it admits, and the sessions that must end.
 //!
-//! The rules are in [`updraft_protocol::members`]. The network shell applies them to new connections, by the [`Door`]
+//! The rules are in [`updraft_protocol::members`]. The network shell applies them to new connections, by the [`AdmissionPolicy`]
 //! that this module gives it. `grants` issues and renews grants, `revocations` gossips notices, and `access_list` has
 //! the seed sign them into the metadata.
 //!
@@ -13,15 +13,15 @@ use std::sync::Arc;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::key::PublicKey;
 use updraft_protocol::members::{
-    AccessList, Claim, Credential, Door, GRANT_S, Grant, Member, Pass, Refusal, Register, Revoked, Signed, Standing,
-    Terms,
+    AccessList, AdmissionPolicy, Credential, EnrolmentRegister, GRANT_LIFETIME_S, Grant, Member, MemberRole, Refusal,
+    Revoked, Signed, TicketClaims, TicketProof, TicketSecret,
 };
 use updraft_protocol::meta::MetaFile;
 use updraft_protocol::names::Product;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::ControlMessage;
 
-use self::revocations::Lists;
+use self::revocations::NoticeSync;
 use super::Engine;
 use crate::io::{Effect, EventKind, MembershipRecord, Now, StoreEffect, SwarmEffect};
 use crate::peers::{PeerSession, peer_of};
@@ -32,78 +32,78 @@ mod revocations;
 #[cfg(test)]
 mod tests;
 
-/// Milliseconds after which sessions end that began before a key was replaced. By then, most members have new grants.
-const REPLACED_MS: u64 = 60_000;
-/// Milliseconds from the moment when a node is let in until its session begins, at most.
-const HALF_OPEN_MS: u64 = 30_000;
+/// Time after a key rotation at which older sessions end. By then, most members have new grants.
+const ROTATION_GRACE_MS: u64 = 60_000;
+/// Maximum time from the admission of a node to the start of its session.
+const MAX_HANDSHAKE_MS: u64 = 30_000;
 
-/// What a node knows of who belongs to the repository.
+/// The membership state of a node.
 #[derive(Debug, Default)]
 pub(super) struct Members {
-    /// Who signs grants and entries: as the metadata says, or the ticket until there is metadata.
+    /// The keys that sign grants and notices: from the metadata, or from the ticket until there is metadata.
     keys: Vec<PublicKey>,
     admits_guests: bool,
-    /// When a key of before was replaced.
+    /// The time of the last key rotation, until the older sessions have ended.
     replaced_ms: Option<u64>,
     /// The seeds of the access list, or of the ticket until there is a list.
     seeds: BTreeSet<PeerId>,
     /// The proof that this node has a ticket.
-    claim: Option<Claim>,
-    /// What that ticket permits.
-    ticket: Option<Terms>,
+    claim: Option<TicketProof>,
+    /// The claims of that ticket.
+    ticket: Option<TicketClaims>,
     /// The grant of this node.
     signed: Option<Signed>,
-    /// The same from the seed that was heard last. The metadata that names its key may be on its way.
+    /// The grant that a seed has sent last. The metadata that names its key may be on its way.
     offered: Option<Signed>,
-    /// What the grant says, if a present key signed it.
+    /// The content of the grant, if a current key has signed it.
     grant: Option<Grant>,
-    /// Which machine has used each ticket for one, at this seed.
+    /// On a seed: the machine that has used each single-use ticket.
     used: Arc<BTreeMap<u64, PeerId>>,
     /// When this seed last asked for its own grant.
     asked_ms: Option<u64>,
     revoked: Arc<Revoked>,
     /// [`Revoked::digest`], once it was needed.
     digest: Option<u64>,
-    /// Entries that no present key signed.
+    /// Notices that no current key has signed.
     unchecked: BTreeSet<Signed>,
-    /// Neighbours that get all entries step by step, and the last one that each has got.
-    telling: BTreeMap<PeerId, Signed>,
-    /// The entries changed since they were saved.
+    /// The last notice sent to each neighbour that is getting all of them.
+    notice_cursors: BTreeMap<PeerId, Signed>,
+    /// Whether the record has changed since it was saved.
     has_unsaved: bool,
-    lists: Lists,
+    lists: NoticeSync,
     /// The seed's work on the access list.
     access: access_list::AccessListState,
     /// Notices of a key that was replaced, which the access list lacks. The seed may never have heard of them.
     retired: Vec<Signed>,
     /// On a seed: the next serial number of each machine whose superseded grants are being revoked.
     serials: BTreeMap<PeerId, u32>,
-    /// What the network shell goes by.
-    door: Option<Arc<Door>>,
-    /// The standing of this node, and whether it has a valid grant, as [`crate::peers`] knows it.
-    shown: Option<(Standing, bool)>,
-    /// Why seeds did not let this node in, the latest last.
+    /// The policy that the network shell has.
+    policy: Option<Arc<AdmissionPolicy>>,
+    /// The role of this node, and whether it has a valid grant, as [`crate::peers`] knows them.
+    shown: Option<(MemberRole, bool)>,
+    /// The refusals of seeds, the latest last.
     pub(super) refusals: Vec<Refusal>,
 }
 
 impl Engine {
-    /// Everything that was shut out.
+    /// All revocations that this node knows.
     pub fn revoked(&self) -> &Revoked {
         &self.members.revoked
     }
 
-    /// Why no seed lets this node in, if that was so at the last attempt.
+    /// The refusal at the last attempt to reach a seed, if any.
     pub fn refused(&self) -> Option<Refusal> {
         self.members.refusals.last().copied()
     }
 
-    /// What this node is in the repository.
-    pub fn standing(&self) -> Standing {
+    /// The role of this node.
+    pub fn role(&self) -> MemberRole {
         if self.config.is_seed {
-            Standing::Seed
+            MemberRole::Seed
         } else if self.members.signed.is_some() || self.members.claim.is_some() {
-            Standing::Member
+            MemberRole::Member
         } else {
-            Standing::Guest
+            MemberRole::Guest
         }
     }
 
@@ -124,8 +124,8 @@ impl Engine {
 
     /// The products that a neighbour may fetch; empty for all.
     pub(super) fn products_of_peer(&self, peer: &PeerId) -> BTreeSet<Product> {
-        let admitted = self.members.door.as_ref().zip(self.peers.member(peer));
-        admitted.map(|(door, member)| door.products_of(member)).unwrap_or_default()
+        let admitted = self.members.policy.as_ref().zip(self.peers.member(peer));
+        admitted.map(|(policy, member)| policy.products_of(member)).unwrap_or_default()
     }
 
     /// Whether an artifact or a patch belongs to one of the `allowed` products; empty allows all.
@@ -153,7 +153,7 @@ impl Engine {
         }
     }
 
-    /// The same for all artifacts, after new metadata.
+    /// Notes the products of all artifacts, after new metadata.
     pub(super) fn find_products(&mut self) {
         let Some(view) = self.catalog.view() else { return };
         let releases = view.releases.iter().map(|release| (&release.artifact, &release.id.product));
@@ -168,20 +168,20 @@ impl Engine {
 
     /// Whether the ticket of this node is for an artifact.
     pub(super) fn is_covered(&self, artifact: &Digest) -> bool {
-        self.members.grant.as_ref().is_none_or(|grant| self.covers(&grant.terms.machine_products(), artifact))
+        self.members.grant.as_ref().is_none_or(|grant| self.covers(&grant.claims.machine_products(), artifact))
     }
 
     /// Whether a neighbour came without a ticket. It fetches, and has no say.
     pub(super) fn is_guest(&self, peer: &PeerId) -> bool {
-        self.peers.member(peer).is_some_and(|member| member.standing == Standing::Guest)
+        self.peers.member(peer).is_some_and(|member| member.role == MemberRole::Guest)
     }
 
-    /// Goes on with what an earlier run knew. The first effect is the door.
+    /// Restores the state of an earlier run. The first effect is the admission policy.
     pub(super) fn restore_members(&mut self, before: MembershipRecord, now: Now) {
         let ticket = self.config.ticket.as_ref();
         let pass = ticket.and_then(|ticket| ticket.pass.as_ref());
         self.members.claim = pass.map(|pass| pass.claim(&self.config.me));
-        self.members.ticket = pass.and_then(Pass::terms);
+        self.members.ticket = pass.and_then(TicketSecret::claims);
         self.members.signed = before.grant;
         self.members.used = Arc::new(before.used);
         self.members.access =
@@ -191,12 +191,12 @@ impl Engine {
         self.members.revoked = Arc::new(Revoked::new(self.config.repository, list));
         self.find_seeds();
         self.open_grant(now);
-        self.take_entries(before.revoked, false);
+        self.add_notices(before.revoked, false);
         for brake in before.brakes {
             self.keep_brake(brake);
         }
-        self.await_lists(now);
-        self.update_door(now);
+        self.update_notice_sync(now);
+        self.update_admission_policy(now);
         if self.config.is_seed {
             self.renew_own_grant(now);
         }
@@ -219,7 +219,7 @@ impl Engine {
         })
     }
 
-    /// Other metadata is in force.
+    /// Applies the role `members` of new metadata.
     pub(super) fn follow_members_role(&mut self, now: Now) {
         let (keys, admits_guests, list) = self.members_role();
         let had_all = std::mem::replace(&mut self.members.admits_guests, admits_guests);
@@ -240,14 +240,14 @@ impl Engine {
                 self.retire_keys(&retired);
             }
             self.open_grant(now);
-            self.void_grants();
-            self.check_entries_again(now);
+            self.reissue_grants();
+            self.verify_notices_again(now);
             self.verify_brakes_again();
         }
-        self.tend_members(now);
+        self.review_members(now);
     }
 
-    pub(super) fn keep_membership(&mut self) {
+    pub(super) fn save_membership(&mut self) {
         let members = &self.members;
         let revoked = members.revoked.signed().cloned().collect();
         let brakes = self.brakes.signed().cloned().collect();
@@ -263,28 +263,28 @@ impl Engine {
         self.push(StoreEffect::SaveMembership(membership));
     }
 
-    /// Tells the network shell whom to let in, and what to show, if any of it has changed.
-    pub(super) fn update_door(&mut self, now: Now) {
-        let (standing, members, time) = (self.standing(), &self.members, self.time_of_grants(now));
-        // A grant that is over is shown all the same: the clock of this node may be wrong.
+    /// Sends the admission policy to the network shell, if it has changed.
+    pub(super) fn update_admission_policy(&mut self, now: Now) {
+        let (role, members, time) = (self.role(), &self.members, self.grant_clock(now));
+        // An expired grant is presented all the same, because this node's clock may be wrong.
         let grant = members.grant.as_ref().filter(|grant| !grant.is_over(time));
         let needs_ticket = |grant: &Grant| {
-            let ends_soon = grant.expires.is_some_and(|expires| expires.seconds_since(time) < GRANT_S / 10);
-            // It joined again, with another one.
-            ends_soon || members.ticket.as_ref() != Some(&grant.terms)
+            let ends_soon = grant.expires.is_some_and(|expires| expires.seconds_since(time) < GRANT_LIFETIME_S / 10);
+            // The machine may have another ticket now.
+            ends_soon || members.ticket.as_ref() != Some(&grant.claims)
         };
         let claim = members.claim.as_ref().filter(|_| grant.is_none_or(needs_ticket)).cloned();
-        let register = || Register {
-            members: self.fleet.registry.terms(),
+        let register = || EnrolmentRegister {
+            members: self.fleet.registry.claims(),
             used: members.used.clone(),
             is_up_to_date: members.lists.are_known(),
         };
-        let door = Door {
+        let policy = AdmissionPolicy {
             repository: self.config.repository,
             keys: members.keys.clone(),
             not_before: self.memory().clock.floor(),
             admits_guests: members.admits_guests,
-            standing,
+            role,
             credential: Credential { grant: members.signed.clone(), claim },
             seeds: members.seeds.clone(),
             revoked: members.revoked.clone(),
@@ -292,88 +292,88 @@ impl Engine {
         };
         // Others know a seed by their tickets, too.
         let has_grant = grant.is_some() || self.config.is_seed;
-        if self.members.shown.replace((standing, has_grant)) != Some((standing, has_grant)) {
-            self.peers.set_own_role(standing, has_grant);
+        if self.members.shown.replace((role, has_grant)) != Some((role, has_grant)) {
+            self.peers.set_own_role(role, has_grant);
         }
-        if self.members.door.as_deref() != Some(&door) {
-            let door = Arc::new(door);
-            self.members.door = Some(door.clone());
-            self.push(SwarmEffect::SetAdmission(door));
+        if self.members.policy.as_deref() != Some(&policy) {
+            let policy = Arc::new(policy);
+            self.members.policy = Some(policy.clone());
+            self.push(SwarmEffect::SetAdmission(policy));
         }
     }
 
-    /// Does what depends on the time. Called with every review.
-    pub(super) fn tend_members(&mut self, now: Now) {
-        self.await_lists(now);
+    /// Does the periodic work of membership.
+    pub(super) fn review_members(&mut self, now: Now) {
+        self.update_notice_sync(now);
         self.expire_retired_keys(now);
-        self.go_on_telling();
-        self.save_entries();
+        self.continue_sending_notices();
+        self.save_notices();
         if self.config.is_seed {
             self.renew_own_grant(now);
             self.renew_grants(now);
         }
-        self.update_door(now);
+        self.update_admission_policy(now);
         self.end_sessions(now);
         self.end_old_session(now);
     }
 
-    /// Whether a peer was shut out, itself or with its ticket.
-    pub(super) fn is_shut_out(&self, peer: &PeerId, member: &Member) -> bool {
-        self.is_revoked(peer) || member.grant.as_ref().is_some_and(|grant| self.members.revoked.ends(&grant.terms))
+    /// Whether a peer is revoked, itself or with its ticket.
+    pub(super) fn is_member_revoked(&self, peer: &PeerId, member: &Member) -> bool {
+        self.is_revoked(peer) || member.grant.as_ref().is_some_and(|grant| self.members.revoked.ends(&grant.claims))
     }
 
-    /// Whether a machine was shut out. As at the door, nobody can do that to a seed.
+    /// Whether a machine is revoked. A seed never is.
     fn is_revoked(&self, peer: &PeerId) -> bool {
         self.members.revoked.has_machine(peer) && !self.members.seeds.contains(peer)
     }
 
-    /// Ends the sessions that would not begin any more.
+    /// Ends the sessions that the admission policy would refuse now.
     fn end_sessions(&mut self, now: Now) {
-        let (time, mut ending) = (self.time_of_grants(now), Vec::new());
-        let (revoked, door) = (&self.members.revoked, self.members.door.as_ref());
+        let (time, mut ending) = (self.grant_clock(now), Vec::new());
+        let (revoked, policy) = (&self.members.revoked, self.members.policy.as_ref());
         for (peer, PeerSession { member, .. }) in self.peers.sessions() {
-            let is_shut_out = self.is_shut_out(peer, member);
+            let is_member_revoked = self.is_member_revoked(peer, member);
             let is_outdated = match &member.grant {
                 Some(grant) => {
                     grant.is_over(time)
                         || !member.is_new && revoked.supersedes(peer, grant.serial)
-                        || grant.standing == Standing::Seed
-                            && door.is_some_and(|door| door.standing_of(peer, grant) != member.standing)
+                        || grant.role == MemberRole::Seed
+                            && policy.is_some_and(|policy| policy.role_of(peer, grant) != member.role)
                 }
-                None if member.standing == Standing::Seed => {
+                None if member.role == MemberRole::Seed => {
                     !revoked.list().seeds.is_empty() && !self.members.seeds.contains(peer)
                 }
-                None => member.standing == Standing::Guest && !self.admits_guests(),
+                None => member.role == MemberRole::Guest && !self.admits_guests(),
             };
-            if is_shut_out || is_outdated {
-                ending.push((peer.clone(), is_shut_out));
+            if is_member_revoked || is_outdated {
+                ending.push((peer.clone(), is_member_revoked));
             }
         }
-        for (peer, is_shut_out) in ending {
-            if is_shut_out {
-                self.part_from(&peer, Refusal::Revoked.to_string());
+        for (peer, is_member_revoked) in ending {
+            if is_member_revoked {
+                self.end_session_with(&peer, Refusal::Revoked.to_string());
             } else {
-                // It can come back at once if it has a newer grant.
+                // The peer can reconnect at once if it has a newer grant.
                 self.push(SwarmEffect::Disconnect { peer });
             }
         }
     }
 
-    /// Ends a session that began before a key was replaced, because a thief of that key may have let the peer in. The others
-    /// follow one by one, so that not the whole fleet connects again at once.
+    /// Ends one session from before a key rotation, because a thief of the key may have signed its grant. One at a
+    /// time, so that the fleet does not reconnect all at once.
     fn end_old_session(&mut self, now: Now) {
         let Some(replaced_ms) = self.members.replaced_ms else { return };
-        if now.mono_ms < replaced_ms + REPLACED_MS {
+        if now.mono_ms < replaced_ms + ROTATION_GRACE_MS {
             return;
         }
         let is_old = |(peer, session): &(&PeerId, &PeerSession)| {
-            let may_stay = match session.member.standing {
-                Standing::Seed => self.members.seeds.contains(*peer),
-                // It has a new grant.
-                Standing::Member => self.fleet.registry.terms().contains_key(*peer),
-                Standing::Guest => true,
+            let may_stay = match session.member.role {
+                MemberRole::Seed => self.members.seeds.contains(*peer),
+                // An enrolled machine has got a new grant.
+                MemberRole::Member => self.fleet.registry.claims().contains_key(*peer),
+                MemberRole::Guest => true,
             };
-            !may_stay && session.since_ms < replaced_ms + HALF_OPEN_MS
+            !may_stay && session.since_ms < replaced_ms + MAX_HANDSHAKE_MS
         };
         let old = self.peers.sessions().iter().find(is_old).map(|(peer, _)| peer.clone());
         match old {
@@ -382,14 +382,14 @@ impl Engine {
         }
     }
 
-    /// Ends a session. What the peer still says does not count.
-    pub(super) fn part_from(&mut self, peer: &PeerId, reason: String) {
+    /// Ends a session with a reason. Later messages of the peer are ignored.
+    pub(super) fn end_session_with(&mut self, peer: &PeerId, reason: String) {
         self.machine_disconnected(peer);
         self.push(SwarmEffect::Control { peer: peer.clone(), message: ControlMessage::Goodbye { reason } });
         self.push(SwarmEffect::Disconnect { peer: peer.clone() });
     }
 
-    /// A peer was reached, and one of the two did not let the other one in.
+    /// Handles a dial whose admission handshake one of the two ends has refused.
     pub(super) fn dial_refused(&mut self, peer: &PeerId, refusal: Refusal) {
         let has_seed = || self.peers.sessions().keys().any(|peer| self.peers.is_seed(peer));
         let is_by_this_node = self.is_revoked(peer);

@@ -267,8 +267,8 @@ impl Engine {
             Err(reason) => Err(reason.clone()),
         };
         if let Some(view) = self.catalog.view().cloned() {
-            let terms = self.peers.member(peer).and_then(|member| Some(&member.grant.as_ref()?.terms));
-            self.pushes.incoming.role_arrived(request_id, peer, file, terms, &view, now);
+            let claims = self.peers.member(peer).and_then(|member| Some(&member.grant.as_ref()?.claims));
+            self.pushes.incoming.role_arrived(request_id, peer, file, claims, &view, now);
             self.drain_push_actions(now);
         }
         true

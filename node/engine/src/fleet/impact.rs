@@ -90,7 +90,7 @@ impl PolicyChange<'_> {
         let is_meant = |policy: &ChannelPolicy| policy.assigned_to.iter().any(|to| to.includes(&node.status.labels));
         let mut others = self.view.channels_of(product).filter(|(other, _)| *other != channel);
         // Seeds, which enrol with no ticket, take no assignments.
-        if !node.terms.as_ref()?.covers(product) || others.any(|(_, policy)| assigns(policy)) {
+        if !node.claims.as_ref()?.covers(product) || others.any(|(_, policy)| assigns(policy)) {
             return None;
         }
         let installs = || node.products.iter().filter(|((own, _), record)| own == product && !record.is_for_devices);

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use updraft_protocol::members::Terms;
+use updraft_protocol::members::TicketClaims;
 use updraft_protocol::names::Product;
 use updraft_protocol::node_status::{NodeStatus, ProductRecord};
 use updraft_protocol::outcome::{InstallReport, InstallResult};
@@ -67,7 +67,7 @@ pub(crate) struct NodeRegistry {
     nodes: BTreeMap<PeerId, NodeRecord>,
     /// The ticket claims of the machines that enrolled here. The map is shared with the admission policy, and copied on
     /// write.
-    terms: Arc<BTreeMap<PeerId, Terms>>,
+    claims: Arc<BTreeMap<PeerId, TicketClaims>>,
     /// Number of nodes that have a vote in automatic halts.
     voters: usize,
     /// The times at which nodes got their vote in automatic halts during the last day, oldest first.
@@ -90,16 +90,17 @@ pub(crate) struct NodeRegistry {
 /// Whether a machine is a lasting part of the fleet: it follows a product, and its ticket is not for a temporary
 /// membership.
 pub(crate) fn is_resident(node: &NodeRecord) -> bool {
-    !node.products.is_empty() && node.terms.as_ref().is_none_or(|terms| terms.member_for_s.is_none())
+    !node.products.is_empty() && node.claims.as_ref().is_none_or(|claims| claims.member_for_s.is_none())
 }
 
 /// Whether a machine has left the fleet for good: its membership has expired, and it has been away for
 /// `RETENTION_PERIOD_S`.
 fn has_left(node: &NodeRecord, now: UtcTime) -> bool {
     let away_s = now.seconds_since(node.last_seen);
-    let is_expired =
-        |terms: &Terms| terms.is_over(now) || terms.member_for_s.is_some_and(|max_s| away_s >= i64::from(max_s));
-    away_s >= RETENTION_PERIOD_S && node.terms.as_ref().is_some_and(is_expired)
+    let is_expired = |claims: &TicketClaims| {
+        claims.is_over(now) || claims.member_for_s.is_some_and(|max_s| away_s >= i64::from(max_s))
+    };
+    away_s >= RETENTION_PERIOD_S && node.claims.as_ref().is_some_and(is_expired)
 }
 
 /// Combines the results that a machine reports in `record` with those that the seed has `known`. A machine with 0.1.0
@@ -143,7 +144,8 @@ impl NodeRegistry {
         self.voters = votes.len();
         self.recent_votes = votes.into();
         let enrolled = self.nodes.iter().filter(|(_, node)| !node.is_known_by_grant);
-        self.terms = Arc::new(enrolled.filter_map(|(peer, node)| Some((peer.clone(), node.terms.clone()?))).collect());
+        self.claims =
+            Arc::new(enrolled.filter_map(|(peer, node)| Some((peer.clone(), node.claims.clone()?))).collect());
         self.dirty.uncounted.extend(self.nodes.keys().cloned());
         self.clamp_future_times(now);
         self.latest = Some(now);
@@ -228,25 +230,25 @@ impl NodeRegistry {
         self.nodes.iter().filter(|(_, node)| is_resident(node) && !node.is_missed).map(|(peer, _)| peer)
     }
 
-    /// The ticket terms of every machine that enrolled at this seed.
-    pub(crate) fn terms(&self) -> Arc<BTreeMap<PeerId, Terms>> {
-        Arc::clone(&self.terms)
+    /// The ticket claims of every machine that enrolled at this seed.
+    pub(crate) fn claims(&self) -> Arc<BTreeMap<PeerId, TicketClaims>> {
+        Arc::clone(&self.claims)
     }
 
-    /// Enrols a connected machine that presented a ticket with `terms`.
-    pub(crate) fn enrol(&mut self, peer: &PeerId, terms: Terms, now: UtcTime) {
+    /// Enrols a connected machine that presented a ticket with `claims`.
+    pub(crate) fn enrol(&mut self, peer: &PeerId, claims: TicketClaims, now: UtcTime) {
         self.mark_seen(peer, now);
-        let Some(node) = self.nodes.get_mut(peer).filter(|_| self.terms.get(peer) != Some(&terms)) else { return };
-        (node.terms, node.is_known_by_grant) = (Some(terms.clone()), false);
-        Arc::make_mut(&mut self.terms).insert(peer.clone(), terms);
+        let Some(node) = self.nodes.get_mut(peer).filter(|_| self.claims.get(peer) != Some(&claims)) else { return };
+        (node.claims, node.is_known_by_grant) = (Some(claims.clone()), false);
+        Arc::make_mut(&mut self.claims).insert(peer.clone(), claims);
         self.dirty.add(peer);
     }
 
-    /// Records the `terms` of a machine's ticket as its grant states them. Does not enrol the machine, because the
+    /// Records the `claims` of a machine's ticket as its grant states them. Does not enrol the machine, because the
     /// grant may be signed with a stolen key.
-    pub(crate) fn note_ticket(&mut self, peer: &PeerId, terms: &Terms) {
-        if let Some(node) = self.nodes.get_mut(peer).filter(|node| node.terms.is_none()) {
-            (node.terms, node.is_known_by_grant) = (Some(terms.clone()), true);
+    pub(crate) fn note_ticket(&mut self, peer: &PeerId, claims: &TicketClaims) {
+        if let Some(node) = self.nodes.get_mut(peer).filter(|node| node.claims.is_none()) {
+            (node.claims, node.is_known_by_grant) = (Some(claims.clone()), true);
             self.dirty.add(peer);
         }
     }
@@ -266,8 +268,8 @@ impl NodeRegistry {
     pub(crate) fn forget(&mut self, peer: &PeerId) -> bool {
         let Some(node) = self.nodes.remove(peer) else { return false };
         self.voters = self.voters.saturating_sub(usize::from(node.may_vote_since.is_some()));
-        if self.terms.contains_key(peer) {
-            Arc::make_mut(&mut self.terms).remove(peer);
+        if self.claims.contains_key(peer) {
+            Arc::make_mut(&mut self.claims).remove(peer);
         }
         self.dirty.unsaved.remove(peer);
         self.dirty.uncounted.insert(peer.clone());

@@ -79,7 +79,7 @@ pub enum OperatorCommand {
     /// End a machine's turn in a rolling update, so that others can install.
     EndTurn(PeerId),
     /// Undo every revocation of these subjects. Takes effect with the next signature.
-    UndoRevocations(Vec<updraft_protocol::members::ShutOut>),
+    UndoRevocations(Vec<updraft_protocol::members::RevocationTarget>),
     /// Remove all artifacts that nothing needs.
     CollectGarbage,
     /// Push a signed role to the seeds, replacing any previous push.

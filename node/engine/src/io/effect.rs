@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::Manifest;
-use updraft_protocol::members::{AccessHashes, ChannelBrake, Grant, Revocation, Signed, Terms};
+use updraft_protocol::members::{AccessHashes, ChannelBrake, Grant, Revocation, Signed, TicketClaims};
 use updraft_protocol::meta::MetaFile;
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::node_status::Label;
@@ -192,7 +192,7 @@ pub struct MembershipRecord {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevokedMachineRecord {
     pub name: Option<Label>,
-    pub terms: Terms,
+    pub claims: TicketClaims,
 }
 
 impl From<StoreEffect> for Effect {

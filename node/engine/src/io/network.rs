@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use updraft_protocol::digest::Digest;
-use updraft_protocol::members::{Door, Member, Refusal};
+use updraft_protocol::members::{AdmissionPolicy, Member, Refusal};
 use updraft_protocol::meta::{MetaRequest, MetaResponse};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::{BlockRange, ControlMessage};
@@ -142,7 +142,7 @@ pub enum BlockOutcome {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SwarmEffect {
     /// Admit nodes by this policy from now on. Open connections stay.
-    SetAdmission(Arc<Door>),
+    SetAdmission(Arc<AdmissionPolicy>),
     /// Dial a peer at these multiaddresses (concurrently). The response is `Connected` or `DialFailed`.
     Dial {
         /// The peer to dial. The id is checked against the key of the remote end.

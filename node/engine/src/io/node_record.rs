@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
-use updraft_protocol::members::Terms;
+use updraft_protocol::members::TicketClaims;
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::node_status::{ClosedGate, Label, NodeStatus, ProductRecord};
 use updraft_protocol::time::UtcTime;
@@ -14,9 +14,10 @@ use updraft_protocol::time::UtcTime;
 pub struct NodeRecord {
     pub first_seen: UtcTime,
     pub last_seen: UtcTime,
-    /// The terms of the ticket with which the node enrolled; `None` for a seed.
-    pub terms: Option<Terms>,
-    /// Whether the node's ticket `terms` were taken from its grant and not from the ticket itself. This happens when a
+    /// The claims of the ticket with which the node enrolled; `None` for a seed.
+    #[serde(rename = "terms")]
+    pub claims: Option<TicketClaims>,
+    /// Whether the node's ticket `claims` were taken from its grant and not from the ticket itself. This happens when a
     /// node reconnects after an operator removed it from the fleet.
     pub is_known_by_grant: bool,
     /// Time since which the node's install results count towards automatic halts; `None` if they do not count yet.
@@ -48,7 +49,7 @@ impl NodeRecord {
         Self {
             first_seen: now,
             last_seen: now,
-            terms: None,
+            claims: None,
             is_known_by_grant: false,
             may_vote_since: None,
             is_missed: false,

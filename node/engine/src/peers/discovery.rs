@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
-use updraft_protocol::members::Standing;
+use updraft_protocol::members::MemberRole;
 use updraft_protocol::peer::PeerId;
 
 use super::addresses::PeerAddresses;
@@ -44,7 +44,7 @@ impl PeerManager {
         }
         let (remote, is_young) =
             (session.address.clone(), now_ms.saturating_sub(session.since_ms) < NEWCOMER_PERIOD_MS);
-        let role = session.member.standing;
+        let role = session.member.role;
         if let Some(known) = self.known.get_mut(peer) {
             if known.role.is_some_and(|of_peer| !of_peer.meets(role)) {
                 return;
@@ -92,7 +92,7 @@ impl PeerManager {
         let away = |peer: &PeerId| !self.sessions.contains_key(peer) && !self.dialing.contains_key(peer);
         let absent = self.known.iter().filter(|(peer, known)| !known.is_bootstrap && away(peer));
         let worst = absent
-            .min_by_key(|(_, known)| (known.role == Some(Standing::Member), Reverse(known.failures), known.seen_ms));
+            .min_by_key(|(_, known)| (known.role == Some(MemberRole::Member), Reverse(known.failures), known.seen_ms));
         let worst = worst.map(|(peer, _)| peer.clone());
         worst.is_some_and(|worst| self.known.remove(&worst).is_some())
     }

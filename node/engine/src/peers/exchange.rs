@@ -62,7 +62,7 @@ impl PeerManager {
         let is_ready = |peer: &PeerId| self.sessions.get(peer).is_some_and(|session| session.hello.is_some());
         let shareable = self.known.iter().filter(|(peer, known)| {
             let is_recent = known.is_fresh(now_ms) || is_ready(peer);
-            let meets = known.role.is_some_and(|role| role.meets(session.member.standing));
+            let meets = known.role.is_some_and(|role| role.meets(session.member.role));
             *peer != to && meets && known.failures == 0 && !self.banned.contains(*peer) && is_recent
         });
         let (online, offline): (Vec<_>, Vec<_>) = shareable.partition(|(peer, _)| is_ready(peer));
@@ -76,7 +76,7 @@ impl PeerManager {
     pub(crate) fn advertise(&mut self, newcomer: &PeerId, now_ms: u64, effects: &mut Vec<Effect>) {
         let Some(session) = self.sessions.get(newcomer) else { return };
         let (outbound, sent_peers, is_advertised) = (session.outbound, session.sent_peers, session.is_advertised);
-        let role = session.member.standing;
+        let role = session.member.role;
         if !sent_peers {
             let max = if outbound { ROUTINE_RECORDS } else { NEWCOMER_RECORDS };
             let records = self.records(newcomer, max, now_ms);
@@ -93,7 +93,7 @@ impl PeerManager {
             && self.session_mut(newcomer).is_some_and(|session| session.record_limit.take(FANOUT as u64, now_ms));
         if advertises {
             let others = self.sessions.iter().filter(|(peer, session)| {
-                *peer != newcomer && session.hello.is_some() && session.member.standing.meets(role)
+                *peer != newcomer && session.hello.is_some() && session.member.role.meets(role)
             });
             let others = sample(others.collect(), FANOUT, &mut self.rng);
             for (other, session) in others {

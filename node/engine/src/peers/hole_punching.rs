@@ -194,9 +194,7 @@ impl PeerManager {
     /// NAT, that IP address often does not work, so the private addresses come first.
     fn punch_targets(&self, peer: &PeerId, to: &PeerId, now_ms: u64) -> Vec<String> {
         let (Some(session), Some(other)) = (self.sessions.get(peer), self.sessions.get(to)) else { return Vec::new() };
-        if !session.member.standing.meets(other.member.standing)
-            || !are_in_one_network(&session.address, &other.address)
-        {
+        if !session.member.role.meets(other.member.role) || !are_in_one_network(&session.address, &other.address) {
             return Vec::new();
         }
         let seen = ip_of(&session.address);

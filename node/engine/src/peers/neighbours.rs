@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rand::rngs::SmallRng;
 use rand::seq::{IteratorRandom as _, SliceRandom as _};
 use rand::{RngExt as _, SeedableRng as _};
-use updraft_protocol::members::Standing;
+use updraft_protocol::members::MemberRole;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::{ControlMessage, site_hash};
 
@@ -303,7 +303,7 @@ impl PeerManager {
                 let served = session.sent_peers || (overloaded && age_ms >= NO_HELLO_GRACE_MS);
                 !session.outbound && served && age_ms >= grace_ms && !self.is_bootstrap(peer)
             })
-            .map(|(peer, session)| (session.member.standing != Standing::Guest, usage(peer), peer.clone()))
+            .map(|(peer, session)| (session.member.role != MemberRole::Guest, usage(peer), peer.clone()))
             .filter(|(_, usage, _)| *usage == SessionUse::Idle || (overloaded && *usage == SessionUse::Busy));
         let mut candidates: Vec<(bool, SessionUse, PeerId)> = candidates.collect();
         candidates.shuffle(&mut self.rng);

@@ -16,7 +16,7 @@ fn peer(n: u8) -> PeerId {
 }
 
 fn member() -> Member {
-    Member { standing: Standing::Member, grant: None, is_new: false }
+    Member { role: MemberRole::Member, grant: None, is_new: false }
 }
 
 fn peers() -> PeerManager {
@@ -408,7 +408,7 @@ fn an_inbound_peer_is_not_advertised_at_the_address_of_another() {
 #[test]
 fn a_seed_with_a_new_key_is_found_at_its_old_address_and_the_old_key_is_rarely_dialled() {
     let mut peers = peers();
-    peers.set_own_role(Standing::Member, false);
+    peers.set_own_role(MemberRole::Member, false);
     peers.add_ticket_addresses(&[format!("/ip4/192.0.2.1/tcp/1/p2p/{}", peer(1))]);
     assert_eq!(dials(&mut peers, 0).len(), 1);
     peers.on_wrong_peer(&peer(1), &peer(2), "/ip4/192.0.2.1/tcp/1");

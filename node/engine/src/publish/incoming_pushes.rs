@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use updraft_protocol::digest::Digest;
-use updraft_protocol::members::Terms;
+use updraft_protocol::members::TicketClaims;
 use updraft_protocol::meta::MetaFile;
 use updraft_protocol::names::Product;
 use updraft_protocol::patch::Patch;
@@ -246,14 +246,14 @@ impl IncomingPushes {
         })
     }
 
-    /// Handles the role metadata that was requested for a push, or the failure of that request. `terms` are the claims
+    /// Handles the role metadata that was requested for a push, or the failure of that request. `claims` are the claims
     /// of the publisher's ticket.
     pub(crate) fn role_arrived(
         &mut self,
         request_id: u64,
         peer: &PeerId,
         file: Result<Vec<u8>, String>,
-        terms: Option<&Terms>,
+        claims: Option<&TicketClaims>,
         view: &CatalogView,
         now: Now,
     ) {
@@ -270,7 +270,7 @@ impl IncomingPushes {
             return;
         };
         let validated = push_rule::validate(&self.pending[index].push, &bytes, view, now.wall).and_then(|validated| {
-            terms.map_or(Ok(()), |terms| push_rule::check_files(&validated, terms, view))?;
+            claims.map_or(Ok(()), |claims| push_rule::check_files(&validated, claims, view))?;
             Ok(validated)
         });
         match validated {

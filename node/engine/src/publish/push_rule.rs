@@ -9,7 +9,7 @@ use std::sync::Arc;
 use semver::Version;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::limits::{MAX_PATCHES, MAX_TARGETS_BYTES};
-use updraft_protocol::members::Terms;
+use updraft_protocol::members::TicketClaims;
 use updraft_protocol::names::{Channel, Platform, Product, ReleaseId, explain_order};
 use updraft_protocol::patch::Patch;
 use updraft_protocol::push::PushRequest;
@@ -300,14 +300,18 @@ pub fn validate(push: &PushRequest, data: &[u8], view: &CatalogView, now: UtcTim
 /// Checks that a push stays within the products that the publisher's ticket permits. A release of another product is
 /// refused, because its files would never arrive. A file that belongs only to other products is refused too: otherwise
 /// a publisher could add it to its own product by hash, and then download it from this seed.
-pub(crate) fn check_files(validated: &ValidatedPush, terms: &Terms, view: &CatalogView) -> Result<(), RuleError> {
+pub(crate) fn check_files(
+    validated: &ValidatedPush,
+    claims: &TicketClaims,
+    view: &CatalogView,
+) -> Result<(), RuleError> {
     let Some(release) = &validated.release else { return Ok(()) };
-    if !terms.covers(&release.id.product) {
+    if !claims.covers(&release.id.product) {
         return Err(format!("the ticket of this machine does not permit {}", release.id.product).into());
     }
     for file in validated.patches.iter().map(|patch| &patch.sha256).chain([&release.artifact]) {
         let products: Vec<&Product> = view.products_of(file).collect();
-        if let Some(other) = products.first().filter(|_| !products.iter().any(|product| terms.covers(product))) {
+        if let Some(other) = products.first().filter(|_| !products.iter().any(|product| claims.covers(product))) {
             return Err(format!("{other} has this file, and the ticket of this machine does not permit {other}").into());
         }
     }

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use updraft_protocol::digest::Digest;
 use updraft_protocol::key::PublicKey;
-use updraft_protocol::members::{Door, Member, Refusal, Signed, Standing};
+use updraft_protocol::members::{AdmissionPolicy, Member, MemberRole, Refusal, Signed};
 use updraft_protocol::peer::PeerId;
 
 use crate::common::admission::{AdmissionRequest, AdmissionResponse};
@@ -25,12 +25,12 @@ impl HttpBackend {
         let members_keys = self.storage.members_keys.clone();
         let evaluating = run_blocking(move || {
             let private_keys = |role: &[PublicKey]| members_keys.signing_keys(role).unwrap_or_default();
-            let verdict = policy.judge(&request.peer, &request.credential, wall_clock(), &private_keys);
+            let verdict = policy.admit(&request.peer, &request.credential, wall_clock(), &private_keys);
             verdict.map(|member| (request, member, policy))
         });
         let (request, member, policy) = evaluating.await?;
         let (key, voucher) = self.key_for(&policy, &member, &request.artifact).unzip();
-        let must_register = is_seed && member.standing == Standing::Member;
+        let must_register = is_seed && member.role == MemberRole::Member;
         let grant = if must_register { self.register(&request.peer, address, member).await? } else { None };
         let mut response = request.respond(grant, key);
         response.voucher = voucher.flatten();
@@ -38,11 +38,10 @@ impl HttpBackend {
     }
 
     /// Returns the encryption key of an artifact, if the member is entitled to the artifact's product.
-    fn key_for(&self, policy: &Door, member: &Member, artifact: &Digest) -> Option<VouchedKey> {
+    fn key_for(&self, policy: &AdmissionPolicy, member: &Member, artifact: &Digest) -> Option<VouchedKey> {
         let view = self.view()?;
         let allowed = policy.products_of(member);
-        let is_covered =
-            |product| allowed.contains(product) || allowed.is_empty() && member.standing != Standing::Guest;
+        let is_covered = |product| allowed.contains(product) || allowed.is_empty() && member.role != MemberRole::Guest;
         view.products_of(artifact).any(is_covered).then(|| self.storage.key_to_send(artifact, &policy.keys))?
     }
 

@@ -1,10 +1,12 @@
-//! What a key of the role `members` signs at this node: tickets, tokens, grants, and what is shut out.
+//! Signs tickets, tokens, grants and revocations with a key of the role `members`.
 
 use std::collections::BTreeSet;
 
 use updraft_protocol::digest::Digest;
 use updraft_protocol::key::SigningKey;
-use updraft_protocol::members::{ChannelBrake, Grant, Holder, Pass, Revocation, ShutOut, Signed, Standing, Terms};
+use updraft_protocol::members::{
+    ChannelBrake, Grant, GrantSubject, MemberRole, Revocation, RevocationTarget, Signed, TicketClaims, TicketSecret,
+};
 use updraft_protocol::names::Product;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
@@ -25,7 +27,7 @@ use crate::runtime::publishing::signing::SignedChange;
 use crate::runtime::startup::open::wall_clock;
 
 /// Signs a grant, unless it is so long that no node would read it.
-fn sign(grant: &Grant, holder: Holder<'_>, repository: &Digest, key: &SigningKey) -> Result<Signed, ErrorBody> {
+fn sign(grant: &Grant, holder: GrantSubject<'_>, repository: &Digest, key: &SigningKey) -> Result<Signed, ErrorBody> {
     grant.sign(holder, repository, key).as_str().parse().map_err(|_| {
         failure("these are too many products for one ticket or token")
             .with_hint("name fewer; without --only it is for all products")
@@ -74,24 +76,28 @@ impl Runtime {
         Ok(found.into_iter().next().expect("there is one, or an error"))
     }
 
-    /// What a ticket with these terms has to let machines in. The same terms make the same ticket.
-    pub(crate) fn pass(&self, terms: &Terms) -> Result<Pass, ErrorBody> {
+    /// The secret of a ticket. The same claims make the same ticket.
+    pub(crate) fn pass(&self, claims: &TicketClaims) -> Result<TicketSecret, ErrorBody> {
         self.own_catalog()?;
         let key = self.members_key()?;
-        let example = Grant::new(Standing::Member, terms.clone(), wall_clock());
-        sign(&example, Holder::Machine(&self.peer_id), &self.storage.repository, &key)?;
-        Ok(Pass::new(terms, &self.storage.repository, &key))
+        let example = Grant::new(MemberRole::Member, claims.clone(), wall_clock());
+        sign(&example, GrantSubject::Machine(&self.peer_id), &self.storage.repository, &key)?;
+        Ok(TicketSecret::new(claims, &self.storage.repository, &key))
     }
 
-    /// A token for a program that asks a node over HTTP. Without an end in its terms, it is valid until it is revoked.
-    pub(crate) fn token(&self, terms: &Terms) -> Result<Signed, ErrorBody> {
+    /// A token for a program that asks a node over HTTP. Without an end in its claims, it is valid until it is revoked.
+    pub(crate) fn token(&self, claims: &TicketClaims) -> Result<Signed, ErrorBody> {
         self.own_catalog()?;
-        let grant = Grant { standing: Standing::Member, terms: terms.clone(), expires: terms.until, serial: 0 };
-        sign(&grant, Holder::Bearer, &self.storage.repository, &self.members_key()?)
+        let grant = Grant { role: MemberRole::Member, claims: claims.clone(), expires: claims.until, serial: 0 };
+        sign(&grant, GrantSubject::Bearer, &self.storage.repository, &self.members_key()?)
     }
 
     /// Shuts machines and tickets out, everywhere. It is signed with `key`, or with one that is on this machine.
-    pub(crate) async fn revoke(&mut self, entries: Vec<ShutOut>, key: Option<SigningKey>) -> Result<(), ErrorBody> {
+    pub(crate) async fn revoke(
+        &mut self,
+        entries: Vec<RevocationTarget>,
+        key: Option<SigningKey>,
+    ) -> Result<(), ErrorBody> {
         let role = self.engine.catalog().ok_or_else(unverified)?.trusted.members_keys();
         let key = match key {
             Some(key) if role.iter().any(|known| known.is_same_key(&key.public())) => key,
@@ -103,8 +109,8 @@ impl Runtime {
                 self.members_key().map_err(|body| body.with_hint("run this at the seed, or name a key: --key FILE"))?
             }
         };
-        let sign = |shut_out| {
-            let mut notice = Revocation { shut_out, at: wall_clock() };
+        let sign = |target| {
+            let mut notice = Revocation { target, at: wall_clock() };
             // The same notice may have been undone within this second.
             while self.engine.is_undone(&notice) {
                 notice.at = notice.at.plus_seconds(1);
@@ -140,7 +146,7 @@ impl Runtime {
     pub(crate) fn sign_grant(&self, peer: &PeerId, grant: &Grant) -> Option<Signed> {
         let key = self.members_key();
         let key = key.inspect_err(|body| tracing::warn!(%peer, "no grant could be signed: {}", body.message));
-        Some(grant.sign(Holder::Machine(peer), &self.storage.repository, &key.ok()?))
+        Some(grant.sign(GrantSubject::Machine(peer), &self.storage.repository, &key.ok()?))
     }
 
     /// The same, and tells the machine.
@@ -198,10 +204,10 @@ mod tests {
     fn a_ticket_for_more_products_than_fit_is_refused() {
         let (key, repository) = (SigningKey::from_seed([1; 32]), Digest::of(b"repository"));
         let signed = |count: u32| {
-            let mut terms = Terms::new("acme".parse().expect("a name"), 0);
-            terms.products = (0..count).map(|number| format!("product-{number}").parse().expect("a name")).collect();
-            let grant = Grant { standing: Standing::Member, terms, expires: None, serial: 0 };
-            sign(&grant, Holder::Bearer, &repository, &key).map_err(|body| body.message)
+            let mut claims = TicketClaims::new("acme".parse().expect("a name"), 0);
+            claims.products = (0..count).map(|number| format!("product-{number}").parse().expect("a name")).collect();
+            let grant = Grant { role: MemberRole::Member, claims, expires: None, serial: 0 };
+            sign(&grant, GrantSubject::Bearer, &repository, &key).map_err(|body| body.message)
         };
         assert!(signed(100).is_ok());
         assert!(signed(1_000).expect_err("too long").contains("too many products"));

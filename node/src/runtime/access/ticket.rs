@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::num::NonZeroU32;
 
-use updraft_protocol::members::{DEFAULT_TICKET, Pass, Terms};
+use updraft_protocol::members::{DEFAULT_TICKET, TicketClaims, TicketSecret};
 use updraft_protocol::names::Product;
 use updraft_protocol::node_status::Label;
 use updraft_protocol::ticket::Ticket;
@@ -48,7 +48,7 @@ impl Runtime {
         let widest = ticket.addresses.iter().map(|address| scope_of(address)).max();
         Ok(ApiResponse::Ticket(TicketView {
             schema: Schema,
-            name: ticket.pass.as_ref().and_then(Pass::terms).map(|claims| claims.ticket),
+            name: ticket.pass.as_ref().and_then(TicketSecret::claims).map(|claims| claims.ticket),
             fingerprint: ticket.fingerprint(),
             repository: ticket.repository,
             addresses: ticket.addresses.clone(),
@@ -57,7 +57,7 @@ impl Runtime {
         }))
     }
 
-    fn ticket_claims(&self, request: &TicketRequest) -> Result<Terms, ErrorBody> {
+    fn ticket_claims(&self, request: &TicketRequest) -> Result<TicketClaims, ErrorBody> {
         let name = request.name.clone().unwrap_or_else(|| DEFAULT_TICKET.parse().expect("a valid name"));
         let mut claims = self.new_claims(name, &request.products, request.valid_for_s)?;
         claims.member_for_s = request.member_for_s.map(NonZeroU32::get);
@@ -67,7 +67,12 @@ impl Runtime {
 
     /// Builds the claims for a new ticket or token called `name`. The claims are valid until that ticket or token is
     /// closed or expires.
-    fn new_claims(&self, name: Label, products: &[Product], ttl_s: Option<NonZeroU32>) -> Result<Terms, ErrorBody> {
+    fn new_claims(
+        &self,
+        name: Label,
+        products: &[Product],
+        ttl_s: Option<NonZeroU32>,
+    ) -> Result<TicketClaims, ErrorBody> {
         let view = self.engine.catalog().ok_or_else(unverified)?;
         let is_unknown = |product: &&Product| view.trusted.signers(&RoleName::releases(product)).is_none();
         if let Some(product) = products.iter().find(is_unknown) {
@@ -76,7 +81,7 @@ impl Runtime {
         }
         let number = self.engine.revoked().closed(name.as_str()).next;
         let until = ttl_s.map(|seconds| wall_clock().plus_seconds(seconds.get().into()));
-        Ok(Terms { products: products.iter().cloned().collect(), until, ..Terms::new(name, number) })
+        Ok(TicketClaims { products: products.iter().cloned().collect(), until, ..TicketClaims::new(name, number) })
     }
 
     /// Issues a token that authorises HTTP requests to this node from another machine.
@@ -104,7 +109,12 @@ impl Runtime {
 
     /// Builds a ticket. A seed uses `addresses` and `web_seeds`, or its own values for an empty list. A peer returns
     /// the ticket with which it joined, updated to the root that it trusts now.
-    pub(crate) fn ticket(&self, addresses: &[String], web_seeds: &[WebSeedUrl], pass: Option<Pass>) -> Option<Ticket> {
+    pub(crate) fn ticket(
+        &self,
+        addresses: &[String],
+        web_seeds: &[WebSeedUrl],
+        pass: Option<TicketSecret>,
+    ) -> Option<Ticket> {
         let view = self.engine.catalog()?;
         if let Some(joined) = &self.storage.ticket {
             let (root_version, root_sha256) = (view.trusted.root().version, view.trusted.root().signed_digest());

@@ -286,7 +286,7 @@ impl Runtime {
         StatusView {
             schema: Schema,
             role: self.config.role,
-            standing: self.engine.standing(),
+            standing: self.engine.role(),
             refused: self.engine.refused(),
             second_seed: self.engine.duplicate_seed(now),
             peer_id: self.peer_id.to_string(),

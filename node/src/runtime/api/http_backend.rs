@@ -12,7 +12,7 @@ use std::time::SystemTime;
 use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
 use updraft_protocol::digest::Digest;
-use updraft_protocol::members::{Door, Refusal, Signed, Terms};
+use updraft_protocol::members::{AdmissionPolicy, Refusal, Signed, TicketClaims};
 use updraft_protocol::names::{Channel, Platform, Product};
 use updraft_protocol::node_status::Labels;
 use updraft_protocol::peer::PeerId;
@@ -42,7 +42,7 @@ use crate::store::ArtifactHandle;
 pub(crate) struct HttpSnapshot {
     pub(crate) view: Option<Arc<CatalogView>>,
     /// The admission policy; `None` until the engine has set one.
-    pub(crate) admission: Option<Arc<Door>>,
+    pub(crate) admission: Option<Arc<AdmissionPolicy>>,
     pub(crate) devices: BTreeMap<DeviceKey, DeviceRecord>,
     /// The labels of this node.
     pub(crate) labels: Labels,
@@ -239,7 +239,7 @@ impl HttpBackend {
     }
 
     /// The admission policy; `None` until the engine has set one.
-    pub(crate) fn admission(&self) -> Option<Arc<Door>> {
+    pub(crate) fn admission(&self) -> Option<Arc<AdmissionPolicy>> {
         lock(&self.snapshot).admission.clone()
     }
 }
@@ -400,8 +400,8 @@ impl ServedRepository for HttpBackend {
         self.admission().is_some_and(|policy| policy.admits_guests)
     }
 
-    fn token_claims(&self, token: &Signed) -> Option<Terms> {
-        self.admission()?.terms(token, wall_clock())
+    fn token_claims(&self, token: &Signed) -> Option<TicketClaims> {
+        self.admission()?.token_claims(token, wall_clock())
     }
 
     fn admit<'a>(&'a self, request: &'a str, address: IpAddr) -> BoxFuture<'a, Result<AdmissionResponse, Refusal>> {

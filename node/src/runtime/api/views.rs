@@ -212,7 +212,7 @@ pub(crate) fn peers(engine: &Engine, counters: &SwarmCounters, now: Now) -> Peer
             addresses,
             outbound: view.session.outbound,
             introduced: view.session.is_punched,
-            standing: view.session.member.standing,
+            standing: view.session.member.role,
             agent: hello.map(|hello| hello.agent.clone()).unwrap_or_default(),
             connected_ms: now.mono_ms.saturating_sub(view.session.since_ms),
             link: view.link,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::key::SigningKey;
 use updraft_protocol::limits::{MAX_ROOT_BYTES, MAX_TARGETS_BYTES, MAX_TICKET_WEB_SEEDS};
-use updraft_protocol::members::Pass;
+use updraft_protocol::members::TicketSecret;
 use updraft_protocol::meta::MetaFile;
 use updraft_protocol::names::Product;
 use updraft_protocol::ticket::{Ticket, TicketError};
@@ -280,7 +280,7 @@ impl NodeStorage {
         view: &CatalogView,
         addresses: Vec<String>,
         web_seeds: &[WebSeedUrl],
-        secret: Option<Pass>,
+        secret: Option<TicketSecret>,
     ) -> Ticket {
         let role = view.trusted.members_keys();
         // The joining machine gets its grant from the key that this seed has.

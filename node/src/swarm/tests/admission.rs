@@ -10,7 +10,9 @@ use libp2p::core::transport::{DialOpts, OrTransport, PortUse, Transport as _};
 use libp2p::core::upgrade::Version;
 use libp2p::{Multiaddr, quic, tcp};
 use updraft_protocol::digest::Digest;
-use updraft_protocol::members::{Credential, Door, Pass, Refusal, Revocation, ShutOut, Standing};
+use updraft_protocol::members::{
+    AdmissionPolicy, Credential, MemberRole, Refusal, Revocation, RevocationTarget, TicketSecret,
+};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::transfer::ControlMessage;
@@ -114,17 +116,20 @@ async fn oversized_and_malformed_credentials_get_no_response() {
 async fn newcomer(seeds: &[&PeerId]) -> SwarmNode {
     let identity = identity(2);
     let peer = identity.peer_id();
-    let claim = Pass::new(&claims(), &repository(), &members_key()).claim(&peer);
+    let claim = TicketSecret::new(&claims(), &repository(), &members_key()).claim(&peer);
     let credential = Credential { grant: None, claim: Some(claim) };
     let seeds = seeds.iter().map(|seed| (*seed).clone()).collect();
-    SwarmNode::with_policy(&config(identity, &[TCP]), Door { credential, seeds, ..policy(&peer, Standing::Member) })
-        .await
+    SwarmNode::with_policy(
+        &config(identity, &[TCP]),
+        AdmissionPolicy { credential, seeds, ..policy(&peer, MemberRole::Member) },
+    )
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_newcomer_with_a_ticket_is_admitted_by_a_seed_and_then_by_others() {
     let seed = identity(1);
-    let rules = policy(&seed.peer_id(), Standing::Seed);
+    let rules = policy(&seed.peer_id(), MemberRole::Seed);
     let mut seed = SwarmNode::with_policy(&config(seed, &[TCP, QUIC]), rules).await;
     let mut other = SwarmNode::with_seed(3, TCP).await;
     let member = |input| match input {
@@ -136,12 +141,12 @@ async fn a_newcomer_with_a_ticket_is_admitted_by_a_seed_and_then_by_others() {
         newcomer.dial(&other.peer, &other.addresses).await;
         assert_eq!(refusal(&mut newcomer).await, Some(Refusal::Unknown));
         newcomer.dial(&seed.peer, &[address]).await;
-        assert_eq!(newcomer.wait("a seed", member).await.standing, Standing::Seed);
+        assert_eq!(newcomer.wait("a seed", member).await.role, MemberRole::Seed);
         let found = seed.wait("a newcomer", member).await;
-        assert!(found.is_new && found.standing == Standing::Member);
-        assert_eq!(found.grant.map(|grant| grant.terms), Some(claims()));
+        assert!(found.is_new && found.role == MemberRole::Member);
+        assert_eq!(found.grant.map(|grant| grant.claims), Some(claims()));
         // The seed sends a grant, and the engine sets a new admission policy.
-        newcomer.apply(SwarmEffect::SetAdmission(Arc::new(policy(&newcomer.peer, Standing::Member)))).await;
+        newcomer.apply(SwarmEffect::SetAdmission(Arc::new(policy(&newcomer.peer, MemberRole::Member)))).await;
         newcomer.dial(&other.peer, &other.addresses).await;
         assert!(!other.wait("a member", member).await.is_new);
         newcomer.handle.shutdown().await;
@@ -153,8 +158,8 @@ async fn a_newcomer_with_a_ticket_is_admitted_by_a_seed_and_then_by_others() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_revoked_node_gets_the_reason_at_every_address() {
     let (one, mut other) = (identity(1), SwarmNode::with_seed(2, TCP).await);
-    let mut rules = policy(&one.peer_id(), Standing::Member);
-    let entry = Revocation { shut_out: ShutOut::Machine(other.peer.clone()), at: UtcTime::from_unix(0) };
+    let mut rules = policy(&one.peer_id(), MemberRole::Member);
+    let entry = Revocation { target: RevocationTarget::Machine(other.peer.clone()), at: UtcTime::from_unix(0) };
     Arc::make_mut(&mut rules.revoked).add(entry.sign(&repository(), &members_key()), entry);
     let mut one = SwarmNode::with_policy(&config(one, &[TCP, QUIC]), rules).await;
     let by_name = one.addresses[0].replace("/ip4/127.0.0.1/", "/dns4/localhost/");
@@ -164,16 +169,16 @@ async fn a_revoked_node_gets_the_reason_at_every_address() {
     }
     one.dial(&other.peer, &other.addresses).await;
     assert_eq!(refusal(&mut one).await, Some(Refusal::Unknown), "it is not this node that was shut out");
-    one.apply(SwarmEffect::SetAdmission(Arc::new(policy(&one.peer, Standing::Member)))).await;
+    one.apply(SwarmEffect::SetAdmission(Arc::new(policy(&one.peer, MemberRole::Member)))).await;
     connect(&mut one, &mut other).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_of_another_repository_is_no_peer_even_if_it_admits_everybody() {
     let stranger = identity(1);
-    let rules = policy(&stranger.peer_id(), Standing::Seed);
+    let rules = policy(&stranger.peer_id(), MemberRole::Seed);
     let (repository, credential) = (Digest::of(b"another"), Credential::default());
-    let rules = Door { repository, credential, admits_guests: true, ..rules };
+    let rules = AdmissionPolicy { repository, credential, admits_guests: true, ..rules };
     let stranger = SwarmNode::with_policy(&config(stranger, &[TCP]), rules).await;
     let mut node = SwarmNode::with_seed(2, TCP).await;
     node.dial(&stranger.peer, &stranger.addresses).await;

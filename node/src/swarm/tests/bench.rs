@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use tokio::sync::mpsc;
 use updraft_protocol::digest::Digest;
-use updraft_protocol::members::Standing;
+use updraft_protocol::members::MemberRole;
 use updraft_protocol::transfer::{BlockRange, ControlMessage, Hello};
 
 use super::harness::{ARTIFACT, MIB, QUIC, TCP, block, config, identity, policy};
@@ -56,10 +56,10 @@ impl BenchNode {
     async fn start(seed: u16, listen: &str) -> Self {
         let (sender, inputs) = mpsc::channel(1024);
         let identity = identity(seed);
-        let door = policy(&identity.peer_id(), Standing::Member);
+        let policy = policy(&identity.peer_id(), MemberRole::Member);
         let handle = spawn(&config(identity, &[listen]), Arc::new(NullIo), sender).expect("loopback");
         let end = Self { handle, inputs };
-        end.apply(SwarmEffect::SetAdmission(Arc::new(door))).await;
+        end.apply(SwarmEffect::SetAdmission(Arc::new(policy))).await;
         end
     }
 

@@ -16,7 +16,9 @@ use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::key::{PublicKey, SigningKey};
-use updraft_protocol::members::{Credential, Door, Grant, Holder, Register, Standing, Terms};
+use updraft_protocol::members::{
+    AdmissionPolicy, Credential, EnrolmentRegister, Grant, GrantSubject, MemberRole, TicketClaims,
+};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::transfer::{BlockRange, ControlMessage, Hello};
@@ -114,25 +116,25 @@ pub(super) fn members_key() -> SigningKey {
 }
 
 /// The claims of the nodes' ticket.
-pub(super) fn claims() -> Terms {
-    Terms::new("everybody".parse().expect("a name"), 0)
+pub(super) fn claims() -> TicketClaims {
+    TicketClaims::new("everybody".parse().expect("a name"), 0)
 }
 
 /// The admission policy of an enrolled node.
-pub(super) fn policy(peer: &PeerId, role: Standing) -> Door {
-    let grant = Grant { standing: role, terms: claims(), expires: None, serial: 0 };
-    let grant = grant.sign(Holder::Machine(peer), &repository(), &members_key());
-    let register = Register { members: Arc::default(), used: Arc::default(), is_up_to_date: true };
-    Door {
+pub(super) fn policy(peer: &PeerId, role: MemberRole) -> AdmissionPolicy {
+    let grant = Grant { role, claims: claims(), expires: None, serial: 0 };
+    let grant = grant.sign(GrantSubject::Machine(peer), &repository(), &members_key());
+    let register = EnrolmentRegister { members: Arc::default(), used: Arc::default(), is_up_to_date: true };
+    AdmissionPolicy {
         repository: repository(),
         keys: vec![members_key().public()],
         not_before: UtcTime::from_unix(0),
         admits_guests: false,
-        standing: role,
+        role,
         credential: Credential { grant: Some(grant), claim: None },
         seeds: BTreeSet::new(),
         revoked: Arc::default(),
-        register: (role == Standing::Seed).then_some(register),
+        register: (role == MemberRole::Seed).then_some(register),
     }
 }
 
@@ -155,10 +157,10 @@ impl SwarmNode {
     }
 
     pub(super) async fn run(config: &SwarmConfig) -> Self {
-        Self::with_policy(config, policy(&config.identity.peer_id(), Standing::Member)).await
+        Self::with_policy(config, policy(&config.identity.peer_id(), MemberRole::Member)).await
     }
 
-    pub(super) async fn with_policy(config: &SwarmConfig, policy: Door) -> Self {
+    pub(super) async fn with_policy(config: &SwarmConfig, policy: AdmissionPolicy) -> Self {
         let (sender, inputs) = mpsc::channel(1024);
         let io = Arc::new(MemoryIo::default());
         let peer = config.identity.peer_id();
@@ -271,7 +273,7 @@ pub(super) async fn connect(dialler: &mut SwarmNode, listener: &mut SwarmNode) {
 pub(super) fn transports(identity: &SwarmIdentity) -> Boxed<(libp2p::PeerId, StreamMuxerBox)> {
     let keypair = &identity.keypair;
     let doorkeeper = AdmissionControl::new(keypair.public().to_peer_id(), Arc::new(|_: &[PublicKey]| Vec::new()));
-    doorkeeper.set_policy(Arc::new(policy(&identity.peer_id(), Standing::Member)));
+    doorkeeper.set_policy(Arc::new(policy(&identity.peer_id(), MemberRole::Member)));
     let transports = transport::build(keypair, 1, &Arc::default(), OwnAddresses::default(), &doorkeeper);
     transports.expect("they can be set up")
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use libp2p::{Swarm, swarm};
 use tokio::sync::mpsc;
 use updraft_protocol::digest::Digest;
-use updraft_protocol::members::Standing;
+use updraft_protocol::members::MemberRole;
 use updraft_protocol::meta::{MetaFile, MetaRequest};
 use updraft_protocol::transfer::ControlMessage;
 
@@ -210,7 +210,7 @@ async fn messages_for_an_earlier_session_are_not_sent_in_the_next() {
     one.connected().await;
     other.connected().await;
     one.send_control(&other.peer, ControlMessage::Forget { handle: 1 }).await;
-    let grant = policy(&other.peer, Standing::Member).credential.grant.expect("it has one");
+    let grant = policy(&other.peer, MemberRole::Member).credential.grant.expect("it has one");
     one.send_control(&other.peer, ControlMessage::Grant(grant.clone())).await;
     one.greet(&other.peer).await;
     assert_eq!(other.control().await, ControlMessage::Grant(grant), "it holds in every session");

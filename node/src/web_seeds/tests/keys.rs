@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use updraft_protocol::key::SigningKey;
-use updraft_protocol::members::{Credential, Grant, Holder, Signed, Standing, Terms};
+use updraft_protocol::members::{Credential, Grant, GrantSubject, MemberRole, Signed, TicketClaims};
 use updraft_protocol::time::UtcTime;
 
 use super::*;
@@ -20,8 +20,8 @@ pub(super) fn key_request(artifact: Digest) -> Option<PendingAdmission> {
 }
 
 fn grant() -> Signed {
-    let (terms, now) = (Terms::new("acme".parse().expect("a name"), 0), UtcTime::from_unix(1_800_000_000));
-    Grant::new(Standing::Member, terms, now).sign(Holder::Bearer, &REPOSITORY, &SigningKey::from_seed([2; 32]))
+    let (claims, now) = (TicketClaims::new("acme".parse().expect("a name"), 0), UtcTime::from_unix(1_800_000_000));
+    Grant::new(MemberRole::Member, claims, now).sign(GrantSubject::Bearer, &REPOSITORY, &SigningKey::from_seed([2; 32]))
 }
 
 /// Serves the artifact encrypted, and handles admission requests with `admit`.

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use updraft_protocol::key::SigningKey;
 use updraft_protocol::members::{
-    Credential, DEFAULT_TICKET, Door, Grant, Holder, Member, Pass, Register, Revocation, ShutOut, Signed, Standing,
-    Terms,
+    AdmissionPolicy, Credential, DEFAULT_TICKET, EnrolmentRegister, Grant, GrantSubject, Member, MemberRole,
+    Revocation, RevocationTarget, Signed, TicketClaims, TicketSecret,
 };
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::ticket::Ticket;
@@ -16,19 +16,19 @@ use updraft_protocol::tuf::{DelegatedRole, RoleName};
 use super::TestRepository;
 
 /// The first ticket of this name. It permits everything, for ever.
-pub fn terms(ticket: &str) -> Terms {
-    Terms::new(ticket.parse().expect("a name"), 0)
+pub fn claims(ticket: &str) -> TicketClaims {
+    TicketClaims::new(ticket.parse().expect("a name"), 0)
 }
 
 /// A machine that came with such a ticket, as the network shell reports it.
 pub fn member() -> Member {
-    member_with(terms(DEFAULT_TICKET))
+    member_with(claims(DEFAULT_TICKET))
 }
 
-/// Like [`member`], with a ticket of other terms.
-pub fn member_with(terms: Terms) -> Member {
-    let standing = Standing::Member;
-    Member { standing, grant: Some(Grant { standing, terms, expires: None, serial: 0 }), is_new: false }
+/// Like [`member`], with a ticket of other claims.
+pub fn member_with(claims: TicketClaims) -> Member {
+    let role = MemberRole::Member;
+    Member { role, grant: Some(Grant { role, claims, expires: None, serial: 0 }), is_new: false }
 }
 
 impl TestRepository {
@@ -39,11 +39,11 @@ impl TestRepository {
 
     /// A ticket that permits everything.
     pub fn ticket(&self, addresses: Vec<String>) -> Ticket {
-        self.ticket_with(&terms(DEFAULT_TICKET), addresses)
+        self.ticket_with(&claims(DEFAULT_TICKET), addresses)
     }
 
-    /// A ticket with these terms.
-    pub fn ticket_with(&self, terms: &Terms, addresses: Vec<String>) -> Ticket {
+    /// A ticket with these claims.
+    pub fn ticket_with(&self, claims: &TicketClaims, addresses: Vec<String>) -> Ticket {
         let key = self.members_key();
         Ticket {
             repository: self.id,
@@ -53,36 +53,36 @@ impl TestRepository {
             addresses,
             web_seeds: Vec::new(),
             members_key: key.public().ed25519_bytes().expect("all test keys are"),
-            pass: Some(Pass::new(terms, &self.id, &key)),
+            pass: Some(TicketSecret::new(claims, &self.id, &key)),
         }
     }
 
     /// The grant of a machine that enrolled with a ticket.
-    pub fn grant(&self, peer: &PeerId, terms: Terms, now: UtcTime) -> Signed {
-        Grant::new(Standing::Member, terms, now).sign(Holder::Machine(peer), &self.id, &self.members_key())
+    pub fn grant(&self, peer: &PeerId, claims: TicketClaims, now: UtcTime) -> Signed {
+        Grant::new(MemberRole::Member, claims, now).sign(GrantSubject::Machine(peer), &self.id, &self.members_key())
     }
 
     /// A node's admission policy, including its own credential.
-    pub fn door(&self, me: &PeerId, standing: Standing, now: UtcTime) -> Door {
+    pub fn admission_policy(&self, me: &PeerId, role: MemberRole, now: UtcTime) -> AdmissionPolicy {
         // A joining node trusts the seeds of its ticket.
-        let grant = (standing == Standing::Member).then(|| self.grant(me, terms(DEFAULT_TICKET), now));
-        let register = Register { members: Arc::default(), used: Arc::default(), is_up_to_date: true };
-        Door {
+        let grant = (role == MemberRole::Member).then(|| self.grant(me, claims(DEFAULT_TICKET), now));
+        let register = EnrolmentRegister { members: Arc::default(), used: Arc::default(), is_up_to_date: true };
+        AdmissionPolicy {
             repository: self.id,
             keys: vec![self.members_key().public()],
             not_before: UtcTime::from_unix(0),
             admits_guests: false,
-            standing,
+            role,
             credential: Credential { grant, claim: None },
             seeds: BTreeSet::new(),
             revoked: Arc::default(),
-            register: (standing == Standing::Seed).then_some(register),
+            register: (role == MemberRole::Seed).then_some(register),
         }
     }
 
     /// A signed revocation.
-    pub fn revocation(&self, shut_out: ShutOut, at: UtcTime) -> Signed {
-        Revocation { shut_out, at }.sign(&self.id, &self.members_key())
+    pub fn revocation(&self, target: RevocationTarget, at: UtcTime) -> Signed {
+        Revocation { target, at }.sign(&self.id, &self.members_key())
     }
 
     /// From the next set on, everybody may fetch without a ticket.

@@ -2,7 +2,7 @@
 
 use updraft_engine::io::{DiscoverySource, Input, SwarmInput};
 use updraft_protocol::key::{PublicKey, SigningKey};
-use updraft_protocol::members::{ChannelBrake, Door, Grant, Holder, Member, Refusal};
+use updraft_protocol::members::{AdmissionPolicy, ChannelBrake, Grant, GrantSubject, Member, Refusal};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::ControlMessage;
 use updraft_protocol::tuf::RoleName;
@@ -11,7 +11,7 @@ use super::VirtualNetwork;
 
 impl VirtualNetwork {
     /// The admission policy of a node.
-    pub fn admission(&self, index: usize) -> &Door {
+    pub fn admission(&self, index: usize) -> &AdmissionPolicy {
         self.nodes[index].admission.as_ref().expect("an engine says so before anything else")
     }
 
@@ -21,7 +21,7 @@ impl VirtualNetwork {
             let key = self.keys.key(&RoleName::members());
             if wanted.contains(&key.public()) { vec![key] } else { Vec::new() }
         };
-        self.admission(index).judge(
+        self.admission(index).admit(
             &self.nodes[other].id,
             &self.admission(other).credential,
             self.wall(),
@@ -70,7 +70,7 @@ impl VirtualNetwork {
     pub(super) fn grant(&mut self, index: usize, peer: &PeerId, grant: &Grant) {
         let node = &self.nodes[index];
         let key = self.keys.key(&RoleName::members());
-        let signed = grant.sign(Holder::Machine(peer), &node.start.config.repository, &key);
+        let signed = grant.sign(GrantSubject::Machine(peer), &node.start.config.repository, &key);
         if node.id == *peer {
             self.soon(index, Input::Granted(signed));
         } else if let Some(other) = self.session(index, peer) {

@@ -8,7 +8,7 @@ use updraft_engine::io::{
     Input, InstallEffect, InstallResponse, JournalEntry, LiveSettings, ReleaseStep, StartMethod, StepFailure,
     StepSettings, TreeInspection,
 };
-use updraft_protocol::members::Terms;
+use updraft_protocol::members::TicketClaims;
 use updraft_protocol::node_status::Labels;
 
 use super::stored::StoredState;
@@ -90,7 +90,7 @@ impl VirtualNetwork {
     pub fn add_configured(
         &mut self,
         repository: &TestRepository,
-        terms: &Terms,
+        claims: &TicketClaims,
         (is_assigned, has_steps): (bool, bool),
         configure: impl FnOnce(&mut EngineConfig),
     ) -> usize {
@@ -99,7 +99,7 @@ impl VirtualNetwork {
             StoredState { activation: ActivationSettings { steps, ..with_probation() }, ..StoredState::default() };
         self.add_node_as(repository, stored, !is_assigned, |config| {
             (config.ticket, config.installs_assigned) =
-                (Some(repository.ticket_with(terms, vec![address(0)])), is_assigned);
+                (Some(repository.ticket_with(claims, vec![address(0)])), is_assigned);
             configure(config);
         })
     }

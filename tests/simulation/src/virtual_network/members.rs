@@ -3,14 +3,14 @@
 use rand::RngExt as _;
 use updraft_engine::io::{Input, MembershipRecord};
 use updraft_protocol::digest::Digest;
-use updraft_protocol::members::{DEFAULT_TICKET, ShutOut, Terms};
+use updraft_protocol::members::{DEFAULT_TICKET, RevocationTarget, TicketClaims};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::ticket::Ticket;
 
 use super::stored::StoredState;
 use super::{VirtualNetwork, address, peer_id};
 use crate::repository::TestRepository;
-use crate::repository::members::terms;
+use crate::repository::members::claims;
 
 /// Maximum number of peers that a new member already knows.
 const MAX_KNOWN_PEERS: usize = 8;
@@ -24,20 +24,20 @@ impl VirtualNetwork {
             .map(|_| self.simulator.rng.random_range(1..index))
             .map(|other| (peer_id(other), vec![address(other)]));
         let peers = met.collect();
-        let grant = Some(repository.grant(&peer_id(index), terms(DEFAULT_TICKET), self.wall()));
+        let grant = Some(repository.grant(&peer_id(index), claims(DEFAULT_TICKET), self.wall()));
         let membership = MembershipRecord { grant, ..MembershipRecord::default() };
         let kept = StoredState { disk: repository.disk(), membership, peers, ..StoredState::default() };
         self.add_node(repository, Some(repository.ticket(vec![address(0)])), kept, true)
     }
 
     /// Adds a node that enrols at the seed, with a ticket that has these claims.
-    pub fn add_by(&mut self, repository: &TestRepository, terms: &Terms) -> usize {
-        self.add_with(repository, repository.ticket_with(terms, vec![address(0)]), true)
+    pub fn add_by(&mut self, repository: &TestRepository, claims: &TicketClaims) -> usize {
+        self.add_with(repository, repository.ticket_with(claims, vec![address(0)]), true)
     }
 
     /// Restarts a node with a ticket that has these claims.
-    pub fn change_ticket(&mut self, index: usize, repository: &TestRepository, terms: &Terms) {
-        self.nodes[index].start.config.ticket = Some(repository.ticket_with(terms, vec![address(0)]));
+    pub fn change_ticket(&mut self, index: usize, repository: &TestRepository, claims: &TicketClaims) {
+        self.nodes[index].start.config.ticket = Some(repository.ticket_with(claims, vec![address(0)]));
         self.restart(index);
     }
 
@@ -48,7 +48,12 @@ impl VirtualNetwork {
     }
 
     /// Revokes machines or tickets, as the operator of this node.
-    pub fn revoke(&mut self, index: usize, repository: &TestRepository, targets: impl IntoIterator<Item = ShutOut>) {
+    pub fn revoke(
+        &mut self,
+        index: usize,
+        repository: &TestRepository,
+        targets: impl IntoIterator<Item = RevocationTarget>,
+    ) {
         let at = self.wall();
         let signed = targets.into_iter().map(|targets| repository.revocation(targets, at)).collect();
         self.input(index, Input::Revoked(signed));

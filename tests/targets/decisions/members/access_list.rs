@@ -1,15 +1,15 @@
 //! The access list: revocations that travel with the metadata, their undo, and superseded grants.
 
 use updraft_engine::io::{EventKind, Input, OperatorCommand};
-use updraft_protocol::members::{Credential, Grant, Holder, Refusal, ShutOut, Standing, Terms};
+use updraft_protocol::members::{Credential, Grant, GrantSubject, MemberRole, Refusal, RevocationTarget, TicketClaims};
 use updraft_protocol::peer::PeerId;
-use updraft_simulation::repository::members::terms;
+use updraft_simulation::repository::members::claims;
 use updraft_simulation::virtual_network::VirtualNetwork;
 
 use super::{are_connected, fleet, knows, machine};
 
-fn unconfirmed(network: &VirtualNetwork) -> Vec<ShutOut> {
-    network.engine(0).unconfirmed_revocations().map(|notice| notice.shut_out.clone()).collect()
+fn unconfirmed(network: &VirtualNetwork) -> Vec<RevocationTarget> {
+    network.engine(0).unconfirmed_revocations().map(|notice| notice.target.clone()).collect()
 }
 
 #[test]
@@ -55,7 +55,7 @@ fn the_revocations_of_a_thief_are_undone_and_cannot_be_replayed() {
 fn a_flood_of_revocations_is_bounded() {
     let (mut network, repository) = fleet(2);
     let invented = (0..5_000_u32).map(|number| PeerId::from_bytes(&number.to_be_bytes()).expect("an id"));
-    network.revoke(1, &repository, invented.map(ShutOut::Machine));
+    network.revoke(1, &repository, invented.map(RevocationTarget::Machine));
     network.run_until(30_000, |_| false);
     assert_eq!(network.engine(2).revoked().unlisted(), 4_096);
 }
@@ -66,25 +66,25 @@ fn a_seed_that_the_list_does_not_name_is_none() {
     network.sign_again();
     assert!(network.run_until(10_000, |n| n.head_version(1) == n.head_version(0)));
     // A thief of the key `members` gives a machine the grant of a seed.
-    let grant = Grant::new(Standing::Seed, terms("seed"), network.wall());
-    let grant = grant.sign(Holder::Machine(network.id(2)), &repository.id, &repository.members_key());
+    let grant = Grant::new(MemberRole::Seed, claims("seed"), network.wall());
+    let grant = grant.sign(GrantSubject::Machine(network.id(2)), &repository.id, &repository.members_key());
     let forged = Credential { grant: Some(grant), claim: None };
-    let judge =
-        |peer, credential| network.admission(1).judge(network.id(peer), credential, network.wall(), &|_| Vec::new());
-    assert_eq!(judge(2, &forged).map(|member| member.standing), Ok(Standing::Member));
-    assert_eq!(judge(0, &network.admission(0).credential).map(|member| member.standing), Ok(Standing::Seed));
+    let admit =
+        |peer, credential| network.admission(1).admit(network.id(peer), credential, network.wall(), &|_| Vec::new());
+    assert_eq!(admit(2, &forged).map(|member| member.role), Ok(MemberRole::Member));
+    assert_eq!(admit(0, &network.admission(0).credential).map(|member| member.role), Ok(MemberRole::Seed));
 }
 
 #[test]
 fn a_grant_ends_when_its_machine_changes_to_another_ticket() {
     let (mut network, repository) = fleet(2);
     let old = Credential { grant: network.admission(2).credential.grant.clone(), ..Credential::default() };
-    let narrow = Terms { products: ["app".parse().expect("a product")].into(), ..terms("acme") };
+    let narrow = TicketClaims { products: ["app".parse().expect("a product")].into(), ..claims("acme") };
     network.change_ticket(2, &repository, &narrow);
     let verdict = |n: &VirtualNetwork, credential: &Credential| {
         n.admission(1)
-            .judge(n.id(2), credential, n.wall(), &|_| Vec::new())
-            .map(|member| member.grant.map(|grant| grant.terms))
+            .admit(n.id(2), credential, n.wall(), &|_| Vec::new())
+            .map(|member| member.grant.map(|grant| grant.claims))
     };
     assert!(network.run_until(60_000, |n| verdict(n, &old).is_err()), "{:?}", network.events(0));
     assert_eq!(verdict(&network, &old), Err(Refusal::Expired));

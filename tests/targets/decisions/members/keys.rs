@@ -1,6 +1,6 @@
 //! Keys and grants that are replaced while the fleet runs, and machines that were away then.
 
-use updraft_protocol::members::{DEFAULT_TICKET, Grant, Holder};
+use updraft_protocol::members::{DEFAULT_TICKET, Grant, GrantSubject};
 use updraft_simulation::repository::TestRepository;
 use updraft_simulation::virtual_network::VirtualNetwork;
 
@@ -14,7 +14,7 @@ fn replace_key(network: &mut VirtualNetwork, repository: &mut TestRepository) {
 
 /// Whether a node shows a grant that the present key signed.
 fn has_new_grant(network: &VirtualNetwork, repository: &TestRepository, node: usize) -> bool {
-    let (holder, key) = (Holder::Machine(network.id(node)), [repository.members_key().public()]);
+    let (holder, key) = (GrantSubject::Machine(network.id(node)), [repository.members_key().public()]);
     let grant = network.admission(node).credential.grant.as_ref();
     grant.is_some_and(|grant| Grant::open(grant, holder, &repository.id, &key).is_some())
 }

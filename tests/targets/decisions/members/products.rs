@@ -5,20 +5,20 @@ use updraft_engine::io::{Effect, Input, Now, SwarmEffect, SwarmInput};
 use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::limits::LEAF_BYTES;
-use updraft_protocol::members::{Member, Terms};
+use updraft_protocol::members::{Member, TicketClaims};
 use updraft_protocol::meta::{MetaFile, MetaRequest};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::transfer::{BlockRange, ControlMessage, Hello};
 use updraft_simulation::disk::config;
-use updraft_simulation::repository::members::{member, member_with, terms};
+use updraft_simulation::repository::members::{claims, member, member_with};
 use updraft_simulation::repository::{TestRepository, release};
 
 use super::{are_connected, fleet};
 
 /// A ticket for this product alone.
-fn only(product: &str) -> Terms {
-    Terms { products: [product.parse().expect("a name")].into(), ..terms("acme") }
+fn only(product: &str) -> TicketClaims {
+    TicketClaims { products: [product.parse().expect("a name")].into(), ..claims("acme") }
 }
 
 #[test]

@@ -5,19 +5,19 @@ use std::sync::Arc;
 
 use updraft_engine::io::{Effect, Input, Now, SavedState, SwarmEffect, SwarmInput};
 use updraft_engine::{Engine, EngineConfig, SigningReadiness};
-use updraft_protocol::members::{DEFAULT_TICKET, Door, Member, Revocation, Revoked, Terms};
+use updraft_protocol::members::{AdmissionPolicy, DEFAULT_TICKET, Member, Revocation, Revoked, TicketClaims};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::transfer::{ControlMessage, Hello};
 use updraft_simulation::disk::config;
 use updraft_simulation::repository::TestRepository;
-use updraft_simulation::repository::members::{member, terms};
+use updraft_simulation::repository::members::{claims, member};
 use updraft_simulation::virtual_network::VirtualNetwork;
 
 use super::{are_connected, fleet, ticket};
 
-fn is_up_to_date(door: &Door) -> bool {
-    door.register.as_ref().is_some_and(|register| register.is_up_to_date)
+fn is_up_to_date(policy: &AdmissionPolicy) -> bool {
+    policy.register.as_ref().is_some_and(|register| register.is_up_to_date)
 }
 
 #[test]
@@ -38,7 +38,7 @@ fn whoever_waits_for_the_seed_with_a_closed_ticket_waits_in_vain() {
     }
     assert!(network.run_until(60_000, |n| is_up_to_date(n.admission(0))), "{:?}", network.events(0));
     assert!(!network.run_until(120_000, |n| !n.is_alone(thief)), "{:?}", network.events(0));
-    let invited = network.add_by(&repository, &Terms { number: 1, ..terms(DEFAULT_TICKET) });
+    let invited = network.add_by(&repository, &TicketClaims { number: 1, ..claims(DEFAULT_TICKET) });
     let are_in = |n: &VirtualNetwork| are_connected(n, [0, 1, 2, 3, invited].into_iter());
     assert!(network.run_until(60_000, are_in), "{:?}", network.events(invited));
 }
@@ -47,14 +47,14 @@ fn whoever_waits_for_the_seed_with_a_closed_ticket_waits_in_vain() {
 struct Seed {
     engine: Engine,
     now: Now,
-    door: Option<Arc<Door>>,
+    policy: Option<Arc<AdmissionPolicy>>,
 }
 
 impl Seed {
     fn keep(&mut self, effects: Vec<Effect>) {
         for effect in effects {
-            if let Effect::Swarm(SwarmEffect::SetAdmission(door)) = effect {
-                self.door = Some(door);
+            if let Effect::Swarm(SwarmEffect::SetAdmission(policy)) = effect {
+                self.policy = Some(policy);
             }
         }
     }
@@ -65,13 +65,13 @@ impl Seed {
     }
 
     /// The rules some seconds later.
-    fn door_later(&mut self) -> &Door {
+    fn door_later(&mut self) -> &AdmissionPolicy {
         for _ in 0..30 {
             self.now.mono_ms += 100;
             let effects = self.engine.handle(Input::Tick, self.now);
             self.keep(effects);
         }
-        self.door.as_ref().expect("an engine says so before anything else")
+        self.policy.as_ref().expect("an engine says so before anything else")
     }
 }
 
@@ -84,20 +84,20 @@ fn a_peer_that_knows_something_else_is_heard_out_first() {
     let address = "/ip4/192.0.2.1/tcp/1".to_owned();
     let (engine, effects) =
         repository.disk().start(config, now, |found| found.peers.push((peer(2), vec![address.clone()])));
-    let mut seed = Seed { engine, now, door: None };
+    let mut seed = Seed { engine, now, policy: None };
     seed.keep(effects);
 
     let closed = ticket(DEFAULT_TICKET, false);
     let signed = repository.revocation(closed.clone(), wall);
     let mut revoked = Revoked::default();
-    revoked.add(signed.clone(), Revocation { shut_out: closed, at: wall });
+    revoked.add(signed.clone(), Revocation { target: closed, at: wall });
     let hello = Hello { root_version: 1, timestamp_version: 1, revoked: revoked.digest(), ..Hello::default() };
     seed.hear(SwarmInput::Connected { peer: peer(2), address, outbound: true, member: member() });
     seed.hear(SwarmInput::Control { peer: peer(2), message: ControlMessage::Hello(hello) });
     assert!(!is_up_to_date(seed.door_later()), "it does not know yet what that is");
     seed.hear(SwarmInput::Control { peer: peer(2), message: ControlMessage::Revoked(vec![signed]) });
-    let door = seed.door_later();
-    assert!(is_up_to_date(door) && door.revoked.closes(&terms(DEFAULT_TICKET)));
+    let policy = seed.door_later();
+    assert!(is_up_to_date(policy) && policy.revoked.closes(&claims(DEFAULT_TICKET)));
 }
 
 #[test]
@@ -107,7 +107,7 @@ fn what_peers_said_before_the_seed_slept_does_not_count() {
     let (repository, now) = (TestRepository::new(wall), Now { wall, mono_ms: 0 });
     let config = EngineConfig { adopt_wait_ms: 10_000, ..config(peer(1), &repository, true) };
     let (engine, effects) = repository.disk().start(config, now, |_| {});
-    let mut seed = Seed { engine, now, door: None };
+    let mut seed = Seed { engine, now, policy: None };
     seed.keep(effects);
     let address = "/ip4/192.0.2.1/tcp/1".to_owned();
     let hello = Hello { root_version: 1, timestamp_version: 1, ..Hello::default() };
@@ -135,7 +135,7 @@ fn a_crowd_of_guests_does_not_end_the_wait_of_a_restored_copy() {
     repository.sign(wall);
     let config = EngineConfig { adopt_wait_ms: 10_000, ..config(peer(1), &repository, true) };
     let (engine, effects) = repository.disk().start(config, now, |_| {});
-    let mut seed = Seed { engine, now, door: None };
+    let mut seed = Seed { engine, now, policy: None };
     seed.keep(effects);
     let before = SavedState { is_copy: true, ..SavedState::default() };
     let effects = seed.engine.handle(Input::Restore(Box::new(before)), now);

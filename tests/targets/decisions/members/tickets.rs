@@ -1,8 +1,8 @@
 //! Tickets that are closed, alone or with the machines that came with them.
 
 use updraft_engine::io::EventKind;
-use updraft_protocol::members::{DEFAULT_TICKET, Terms};
-use updraft_simulation::repository::members::terms;
+use updraft_protocol::members::{DEFAULT_TICKET, TicketClaims};
+use updraft_simulation::repository::members::claims;
 use updraft_simulation::virtual_network::VirtualNetwork;
 
 use super::{are_connected, fleet, machine, ticket};
@@ -11,10 +11,10 @@ use super::{are_connected, fleet, machine, ticket};
 fn a_ticket_that_leaked_is_closed_and_who_came_with_it_stays() {
     let (mut network, repository) = fleet(3);
     network.revoke(1, &repository, [ticket(DEFAULT_TICKET, false)]);
-    let leaked = terms(DEFAULT_TICKET);
+    let leaked = claims(DEFAULT_TICKET);
     assert!(network.run_until(1_000, |n| (0..=3).all(|node| n.admission(node).revoked.closes(&leaked))));
     let late = network.add(&repository, true);
-    let invited = network.add_by(&repository, &Terms { number: 1, ..leaked });
+    let invited = network.add_by(&repository, &TicketClaims { number: 1, ..leaked });
     // One that came before starts again.
     network.restart(2);
     let are_in = |n: &VirtualNetwork| are_connected(n, [0, 1, 2, 3, invited].into_iter());
@@ -26,7 +26,7 @@ fn a_ticket_that_leaked_is_closed_and_who_came_with_it_stays() {
 #[test]
 fn a_ticket_for_one_machine_stays_used_when_that_machine_was_stolen() {
     let (mut network, repository) = fleet(1);
-    let once = Terms { once: Some(7), ..terms(DEFAULT_TICKET) };
+    let once = TicketClaims { once: Some(7), ..claims(DEFAULT_TICKET) };
     let till = network.add_by(&repository, &once);
     assert!(network.run_until(30_000, |n| are_connected(n, 0..=till)), "{:?}", network.events(till));
     let stolen = machine(&network, till);
@@ -59,7 +59,7 @@ fn who_joined_before_the_seed_knew_that_the_ticket_was_closed_is_named_to_the_op
 #[test]
 fn a_customer_who_leaves_takes_along_all_machines_of_that_ticket_and_no_others() {
     let (mut network, repository) = fleet(2);
-    let acme = [(); 2].map(|()| network.add_by(&repository, &terms("acme")));
+    let acme = [(); 2].map(|()| network.add_by(&repository, &claims("acme")));
     assert!(network.run_until(30_000, |n| are_connected(n, 0..=4)));
     network.revoke(0, &repository, [ticket("acme", true)]);
     assert!(network.run_until(1_000, |n| acme.iter().all(|machine| n.is_alone(*machine))));
@@ -71,7 +71,7 @@ fn a_customer_who_leaves_takes_along_all_machines_of_that_ticket_and_no_others()
 fn a_ticket_with_an_end_ends_with_its_machines() {
     let (mut network, repository) = fleet(2);
     let until = Some(network.wall().plus_days(30));
-    let customer = network.add_by(&repository, &Terms { until, ..terms("acme") });
+    let customer = network.add_by(&repository, &TicketClaims { until, ..claims("acme") });
     assert!(network.run_until(30_000, |n| are_connected(n, 0..=3)));
     network.skip_days(29);
     // All machines slept, and connect again.

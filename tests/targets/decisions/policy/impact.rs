@@ -9,7 +9,7 @@ use updraft_engine::io::NodeRecord;
 use updraft_engine::metadata::catalog::CatalogView;
 use updraft_engine::publish::policy::{ChannelChange, apply};
 use updraft_engine::{Engine, UpdateClient};
-use updraft_protocol::members::Terms;
+use updraft_protocol::members::TicketClaims;
 use updraft_protocol::names::{Channel, Platform};
 use updraft_protocol::node_status::{ProductRecord, parse_label};
 use updraft_protocol::peer::PeerId;
@@ -21,7 +21,7 @@ use super::{app, at, pointing_to, release, version, view, view_of};
 /// A machine with a name, labels such as `site=paris,type=till`, and perhaps a release of `app`.
 fn machine(name: &str, labels: &str, runs: Option<&str>) -> NodeRecord {
     let mut node = NodeRecord::new(at(0));
-    node.terms = Some(Terms::new("default".parse().expect("a name"), 0));
+    node.claims = Some(TicketClaims::new("default".parse().expect("a name"), 0));
     node.status.name = name.parse().ok();
     node.status.labels = labels.split(',').filter_map(parse_label).collect();
     node.status.platform = "linux-x86_64".parse().ok();

@@ -11,7 +11,7 @@ use updraft_engine::io::{
 use updraft_engine::{Engine, EngineConfig};
 use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::digest::Digest;
-use updraft_protocol::members::{Member, Terms};
+use updraft_protocol::members::{Member, TicketClaims};
 use updraft_protocol::names::Channel;
 use updraft_protocol::node_status::{Label, NodeStatus, ProductRecord};
 use updraft_protocol::outcome::{InstallOutcome, InstallReport};
@@ -19,7 +19,7 @@ use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::{ControlMessage, Hello};
 use updraft_simulation::disk::{config, subscription};
 use updraft_simulation::repository::TestRepository;
-use updraft_simulation::repository::members::{member, member_with, terms};
+use updraft_simulation::repository::members::{claims, member, member_with};
 
 use super::*;
 
@@ -185,7 +185,7 @@ fn reports_on_products_that_a_ticket_does_not_name_are_ignored() {
     let mut seed = ReportingMachine::new(true);
     for (n, product, count) in [(2, "tool", 0), (3, "app", 1)] {
         let products = [product.parse().expect("a name")].into();
-        seed.connect_as(n, member_with(Terms { products, ..terms("acme") }));
+        seed.connect_as(n, member_with(TicketClaims { products, ..claims("acme") }));
         seed.receive(n, tried(1, InstallOutcome::Failed));
         assert_eq!(seed.engine.fleet()[&peer(n)].products.len(), count, "{product}");
     }

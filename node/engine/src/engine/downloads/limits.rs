@@ -3,7 +3,7 @@
 use core::net::IpAddr;
 use std::collections::BTreeSet;
 
-use updraft_protocol::members::Standing;
+use updraft_protocol::members::MemberRole;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::units::rate_text;
@@ -153,7 +153,7 @@ impl Engine {
     /// site. Called before the first block is requested.
     pub(crate) fn classify_peer(&mut self, peer: &PeerId) {
         if let Some(session) = self.peers.sessions().get(peer) {
-            if session.member.standing == Standing::Guest {
+            if session.member.role == MemberRole::Guest {
                 self.fetch.add_guest(peer);
             }
             self.fetch.set_exempt(peer, self.limits.exempts(&session.address));

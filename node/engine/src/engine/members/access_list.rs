@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use updraft_protocol::key::PublicKey;
 use updraft_protocol::members::{
-    AccessHash, AccessHashes, AccessList, MAX_ACCESS_HASHES, Revocation, Revoked, ShutOut,
+    AccessHash, AccessHashes, AccessList, MAX_ACCESS_HASHES, Revocation, RevocationTarget, Revoked,
 };
 use updraft_protocol::peer::PeerId;
 
@@ -109,10 +109,10 @@ impl Engine {
         self.find_seeds();
         self.forget_revoked();
         let (revoked, machines) = (&self.members.revoked, &mut self.members.access.revoked_machines);
-        let restored = machines.iter().filter(|(peer, record)| !revoked.shuts_out(peer, Some(&record.terms)));
+        let restored = machines.iter().filter(|(peer, record)| !revoked.is_revoked(peer, Some(&record.claims)));
         for (peer, record) in restored.map(|(peer, record)| (peer.clone(), record.clone())).collect::<Vec<_>>() {
             machines.remove(&peer);
-            self.fleet.registry.enrol(&peer, record.terms, now.wall);
+            self.fleet.registry.enrol(&peer, record.claims, now.wall);
             self.members.has_unsaved = true;
         }
         self.peers.forget_refusals();
@@ -131,20 +131,20 @@ impl Engine {
     }
 
     /// Undoes every revocation of `targets`. They stay in force until the seed has signed the next list.
-    pub(in crate::engine) fn undo_revocations(&mut self, targets: &[ShutOut]) -> Result<(), CommandRefusal> {
+    pub(in crate::engine) fn undo_revocations(&mut self, targets: &[RevocationTarget]) -> Result<(), CommandRefusal> {
         if !self.config.is_seed {
             return Err("only the seed can undo a revocation".to_owned().into());
         }
         let (repository, access) = (self.config.repository, &mut self.members.access);
-        let key = |target: &ShutOut| target.hashes(&repository);
+        let key = |target: &RevocationTarget| target.hashes(&repository);
         let undone: BTreeSet<Vec<AccessHash>> = targets.iter().map(key).collect();
-        for notice in self.members.revoked.notices().values().filter(|notice| undone.contains(&key(&notice.shut_out))) {
+        for notice in self.members.revoked.notices().values().filter(|notice| undone.contains(&key(&notice.target))) {
             access.unconfirmed.0.remove(&notice.id(&repository));
             access.undone.insert(notice.id(&repository));
         }
         access.removed.extend(undone.iter().flatten());
-        self.rebuild_revoked(self.members.revoked.list().clone(), |notice| !undone.contains(&key(&notice.shut_out)));
-        self.save_entries();
+        self.rebuild_revoked(self.members.revoked.list().clone(), |notice| !undone.contains(&key(&notice.target)));
+        self.save_notices();
         Ok(())
     }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use updraft_protocol::key::PublicKey;
 use updraft_protocol::limits::MAX_REVOCATIONS;
-use updraft_protocol::members::{MAX_ACCESS_HASHES, Revocation, Revoked, ShutOut, Signed, Terms};
+use updraft_protocol::members::{MAX_ACCESS_HASHES, Revocation, RevocationTarget, Revoked, Signed, TicketClaims};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::ControlMessage;
 
@@ -16,52 +16,52 @@ use crate::engine::rollout::fleet::truncated_list;
 use crate::io::{Effect, EventKind, NodeRecord, Now, RevokedMachineRecord, SwarmEffect};
 use crate::peers::PeerSession;
 
-/// Entries that wait for the metadata that names their key. Bounds memory, and how many invented ones are checked. So a
-/// neighbour gets no more at once: if it missed a new key, it needs a moment to fetch the metadata.
-pub(super) const MAX_UNCHECKED: usize = 16 * MAX_REVOCATIONS;
+/// Maximum number of notices that wait for the metadata that names their key. A neighbour gets no more at once, because
+/// it may first have to fetch that metadata.
+pub(super) const MAX_UNVERIFIED: usize = 16 * MAX_REVOCATIONS;
 /// Maximum number of notices from neighbours that the access list lacks. Bounds what a thief of the key makes a node keep.
 const MAX_UNLISTED: usize = 4_096;
-/// Milliseconds that a seed waits for what its peers know. A silent one must not keep all newcomers out.
-const LISTS_MS: u64 = 5_000;
-/// Seconds for which it is news what was shut out here.
-const NEW_S: i64 = 600;
+/// Time that a seed waits for its peers' notices. A silent peer must not block enrolment.
+const NOTICE_SYNC_TIMEOUT_MS: u64 = 5_000;
+/// Age up to which a notice from this node causes an event.
+const RECENT_NOTICE_S: i64 = 600;
 
-/// Whether a seed that was away knows by now what was shut out meanwhile. Before that, it lets in no new machine.
+/// A starting seed's progress in fetching the notices that it has missed. Until it has them, it enrols no machine.
 #[derive(Debug, Default)]
-pub(super) struct Lists {
-    /// Peers that know something else, and have not sent everything yet.
+pub(super) struct NoticeSync {
+    /// Peers that have other notices, and have not sent all of them yet.
     awaited: BTreeSet<PeerId>,
-    /// Since when only they are waited for.
+    /// The start of the timeout.
     since_ms: Option<u64>,
     are_known: bool,
 }
 
-impl Lists {
+impl NoticeSync {
     pub(super) fn are_known(&self) -> bool {
         self.are_known
     }
 
-    /// The peers have answered, or cannot be reached. Only what they send now is missing.
+    /// Starts the timeout, and ends the wait when no peer is awaited or the time is up.
     pub(super) fn wait(&mut self, now_ms: u64) {
         let since_ms = *self.since_ms.get_or_insert(now_ms);
-        self.are_known |= self.awaited.is_empty() || now_ms >= since_ms + LISTS_MS;
+        self.are_known |= self.awaited.is_empty() || now_ms >= since_ms + NOTICE_SYNC_TIMEOUT_MS;
     }
 }
 
 impl Engine {
-    /// What this node knows of those that were shut out, in one number.
+    /// The checksum of this node's notices.
     pub(in crate::engine) fn revoked_digest(&mut self) -> u64 {
         *self.members.digest.get_or_insert_with(|| self.members.revoked.digest())
     }
 
-    /// A neighbour said what it knows, in the same way.
+    /// Compares a neighbour's checksum, and sends it all notices if it differs.
     pub(in crate::engine) fn compare_revoked(&mut self, peer: &PeerId, digest: u64) {
         self.hand_over_retired(peer);
         if digest == self.revoked_digest() || self.is_guest(peer) {
             return;
         }
         self.members.lists.awaited.insert(peer.clone());
-        self.tell_entries(peer, None);
+        self.send_notices(peer, None);
     }
 
     /// Sends a seed the notices of a replaced key that its list lacks.
@@ -72,23 +72,23 @@ impl Engine {
         }
     }
 
-    /// Sends a neighbour the entries after the `last` that it has got.
-    fn tell_entries(&mut self, peer: &PeerId, last: Option<&Signed>) {
-        let next: Vec<Signed> = self.members.revoked.signed_after(last).take(MAX_UNCHECKED).cloned().collect();
+    /// Sends a neighbour the notices after `last`.
+    fn send_notices(&mut self, peer: &PeerId, last: Option<&Signed>) {
+        let next: Vec<Signed> = self.members.revoked.signed_after(last).take(MAX_UNVERIFIED).cloned().collect();
         self.send_revoked(peer, &next);
-        if let Some(last) = next.last().filter(|_| next.len() == MAX_UNCHECKED) {
-            self.members.telling.insert(peer.clone(), last.clone());
+        if let Some(last) = next.last().filter(|_| next.len() == MAX_UNVERIFIED) {
+            self.members.notice_cursors.insert(peer.clone(), last.clone());
         } else if next.len().is_multiple_of(MAX_REVOCATIONS) {
-            // The other one knows the last message by the room that is left in it.
+            // The receiver recognises the last message by its not being full.
             self.push(SwarmEffect::Control { peer: peer.clone(), message: ControlMessage::Revoked(Vec::new()) });
         }
     }
 
     /// Sends more to the neighbours that have not got everything yet.
-    pub(super) fn go_on_telling(&mut self) {
-        for (peer, last) in std::mem::take(&mut self.members.telling) {
+    pub(super) fn continue_sending_notices(&mut self) {
+        for (peer, last) in std::mem::take(&mut self.members.notice_cursors) {
             if self.peers.is_ready(&peer) {
-                self.tell_entries(&peer, Some(&last));
+                self.send_notices(&peer, Some(&last));
             }
         }
     }
@@ -99,38 +99,38 @@ impl Engine {
         }
     }
 
-    /// A seed that has heard all peers that it asked for newer metadata may still wait for what they have shut out.
-    pub(super) fn await_lists(&mut self, now: Now) {
+    /// Waits for the peers' notices, once the seed has heard of their metadata.
+    pub(super) fn update_notice_sync(&mut self, now: Now) {
         if self.startup_sync.is_done() {
             self.members.lists.wait(now.mono_ms);
         }
     }
 
-    /// A neighbour has sent everything, or is gone.
-    pub(in crate::engine) fn await_no_list(&mut self, peer: &PeerId) {
+    /// Stops waiting for a neighbour that has sent everything, or is gone.
+    pub(in crate::engine) fn end_notice_sync(&mut self, peer: &PeerId) {
         self.members.lists.awaited.remove(peer);
     }
 
-    /// The data directory of this seed is a restored copy: it does not know what was shut out since.
+    /// Waits for the peers' notices again, because this seed was restored from a backup.
     pub(in crate::engine) fn distrust_revoked(&mut self) {
-        self.members.lists = Lists::default();
+        self.members.lists = NoticeSync::default();
     }
 
-    /// Entries of a neighbour, or of an operator here.
+    /// Handles notices from a neighbour, or from this node if `from` is `None`.
     pub(in crate::engine) fn on_revoked(&mut self, from: Option<&PeerId>, entries: Vec<Signed>, now: Now) {
         if from.is_some_and(|peer| self.is_guest(peer)) {
             return;
         }
         let is_last = entries.len() < MAX_REVOCATIONS;
         let retired = from.map(|_| self.open_retired(&entries)).unwrap_or_default();
-        let (new, dropped) = self.take_entries(entries, from.is_some());
+        let (new, dropped) = self.add_notices(entries, from.is_some());
         if self.config.is_seed && from.is_some() {
             self.mark_unconfirmed(new.iter().map(|(_, notice)| notice).chain(&retired));
             self.sign_revocations(retired);
         }
         if let Some(peer) = from {
             if is_last {
-                self.await_no_list(peer);
+                self.end_notice_sync(peer);
             }
             let may_be_honest = |session: &mut PeerSession| session.revocations.take(dropped, now.mono_ms);
             if dropped > 0 && !self.peers.session_mut(peer).is_some_and(may_be_honest) {
@@ -138,16 +138,16 @@ impl Engine {
             }
         }
         if self.config.is_seed || from.is_none() {
-            // Once a key was replaced, a seed signs old entries again. They were told when they were new.
-            let is_old = |entry: &Revocation| from.is_none() && now.wall.seconds_since(entry.at) > NEW_S;
+            // After a key rotation, a seed signs old notices again. They have had their events.
+            let is_old = |entry: &Revocation| from.is_none() && now.wall.seconds_since(entry.at) > RECENT_NOTICE_S;
             for (_, entry) in new.iter().filter(|(_, entry)| !is_old(entry)) {
-                self.tell_revoked(entry);
-                self.tell_late(entry);
+                self.emit_revoked(entry);
+                self.emit_late_enrolments(entry);
             }
         }
-        self.revoked_more(from, &new, now);
+        self.enforce_notices(from, &new, now);
         if is_last || from.is_none() {
-            self.save_entries();
+            self.save_notices();
         }
     }
 
@@ -156,9 +156,8 @@ impl Engine {
         let keys: Vec<PublicKey> = self.members.access.retired_keys.iter().copied().map(PublicKey::ed25519).collect();
         let (repository, revoked) = (&self.config.repository, &self.members.revoked);
         let notices = entries.iter().filter_map(|signed| Revocation::open(signed, repository, &keys));
-        let is_new = |notice: &Revocation| {
-            !notice.shut_out.hashes(repository).iter().all(|hash| revoked.noticed().contains(hash))
-        };
+        let is_new =
+            |notice: &Revocation| !notice.target.hashes(repository).iter().all(|hash| revoked.noticed().contains(hash));
         notices
             .filter(|notice| is_new(notice) && !self.is_undone(notice) && revoked.unlisted() < MAX_UNLISTED)
             .collect()
@@ -166,7 +165,7 @@ impl Engine {
 
     /// Has notices signed with the current key. A thief of the old key may have revoked this seed.
     pub(super) fn sign_revocations(&mut self, mut notices: Vec<Revocation>) {
-        notices.retain(|notice| notice.shut_out != ShutOut::Machine(self.config.me.clone()));
+        notices.retain(|notice| notice.target != RevocationTarget::Machine(self.config.me.clone()));
         if !notices.is_empty() {
             self.push(Effect::SignRevocations(notices));
         }
@@ -187,16 +186,16 @@ impl Engine {
         }
     }
 
-    /// Saves all entries, if there are new ones. A long list arrives in many messages, and is not saved with each.
-    pub(super) fn save_entries(&mut self) {
+    /// Saves the notices if they have changed. A long list arrives in many messages, and is not saved with each.
+    pub(super) fn save_notices(&mut self) {
         if std::mem::take(&mut self.members.has_unsaved) {
-            self.keep_membership();
+            self.save_membership();
         }
     }
 
-    /// Adds the entries that a present key signed. Returns those that are new, and how many others were dropped, because too
-    /// many wait for the metadata that names their key.
-    pub(super) fn take_entries(&mut self, entries: Vec<Signed>, is_received: bool) -> (Vec<(Signed, Revocation)>, u64) {
+    /// Adds the notices that a current key has signed. Returns the new ones, and the number dropped because too many
+    /// are unverified.
+    pub(super) fn add_notices(&mut self, entries: Vec<Signed>, is_received: bool) -> (Vec<(Signed, Revocation)>, u64) {
         let (mut new, mut dropped) = (Vec::new(), 0);
         for signed in entries {
             if self.members.revoked.has(&signed) || self.members.unchecked.contains(&signed) {
@@ -219,21 +218,21 @@ impl Engine {
                         new.push((signed, notice));
                     }
                 }
-                None if members.unchecked.len() < MAX_UNCHECKED => _ = members.unchecked.insert(signed),
+                None if members.unchecked.len() < MAX_UNVERIFIED => _ = members.unchecked.insert(signed),
                 None => dropped += 1,
             }
         }
         (new, dropped)
     }
 
-    /// Other keys sign from now on: entries of before may be void, and others may count that nobody could check.
-    pub(super) fn check_entries_again(&mut self, now: Now) {
+    /// Verifies all notices under new keys. Known ones may become void, and unverified ones valid.
+    pub(super) fn verify_notices_again(&mut self, now: Now) {
         let empty = Revoked::new(self.config.repository, self.members.revoked.list().clone());
         let before = std::mem::replace(&mut self.members.revoked, Arc::new(empty));
         self.members.digest = None;
         let mut all = std::mem::take(&mut self.members.unchecked);
         all.extend(before.signed().cloned());
-        let mut new = self.take_entries(all.iter().cloned().collect(), !self.config.is_seed).0;
+        let mut new = self.add_notices(all.iter().cloned().collect(), !self.config.is_seed).0;
         self.members.unchecked.retain(|signed| !before.has(signed));
         let void = before.notices().iter().filter(|(signed, _)| !self.members.revoked.has(signed));
         if self.config.is_seed {
@@ -242,32 +241,32 @@ impl Engine {
             self.sign_revocations(notices);
         } else {
             let unlisted = void.filter(|(_, notice)| !before.is_listed(notice));
-            self.members.retired = unlisted.map(|(signed, _)| signed.clone()).take(MAX_UNCHECKED).collect();
+            self.members.retired = unlisted.map(|(signed, _)| signed.clone()).take(MAX_UNVERIFIED).collect();
             for seed in self.seeds() {
                 self.hand_over_retired(&seed);
             }
         }
         new.retain(|(signed, _)| !before.has(signed));
         self.members.has_unsaved = true;
-        self.revoked_more(None, &new, now);
+        self.enforce_notices(None, &new, now);
     }
 
-    /// Machines or tickets were shut out.
-    fn revoked_more(&mut self, from: Option<&PeerId>, new: &[(Signed, Revocation)], now: Now) {
+    /// Puts new notices into force, and forwards them.
+    fn enforce_notices(&mut self, from: Option<&PeerId>, new: &[(Signed, Revocation)], now: Now) {
         if new.is_empty() {
             return;
         }
         self.members.has_unsaved = true;
         let revoked = &self.members.revoked;
         self.members.serials.retain(|peer, serial| revoked.valid_serial(peer) < *serial);
-        // Before sessions end: who is shut out must not come back at once.
-        self.update_door(now);
+        // The policy changes before sessions end, or a revoked machine would reconnect at once.
+        self.update_admission_policy(now);
         let entries: Vec<Signed> = new.iter().map(|(signed, _)| signed.clone()).collect();
         let mut others = self.peers.ready();
         others.retain(|peer| Some(peer) != from && !self.is_guest(peer));
         for peer in others {
-            if entries.len() > MAX_UNCHECKED {
-                self.tell_entries(&peer, None);
+            if entries.len() > MAX_UNVERIFIED {
+                self.send_notices(&peer, None);
             } else {
                 self.send_revoked(&peer, &entries);
             }
@@ -276,23 +275,26 @@ impl Engine {
         self.end_sessions(now);
     }
 
-    fn tell_revoked(&mut self, entry: &Revocation) {
-        let (peer, text) = match &entry.shut_out {
-            ShutOut::Machine(peer) => (Some(peer), format!("{} was revoked", self.machine_name(peer))),
-            ShutOut::Ticket { name, with_machines: false, .. } => (None, format!("the ticket {name} was closed")),
-            ShutOut::Ticket { name, .. } => (None, format!("the ticket {name} and its machines were revoked")),
-            ShutOut::Once(_) => (None, "a ticket for one machine was closed".to_owned()),
-            ShutOut::Grant { .. } | ShutOut::Later(_) => return,
+    fn emit_revoked(&mut self, entry: &Revocation) {
+        let (peer, text) = match &entry.target {
+            RevocationTarget::Machine(peer) => (Some(peer), format!("{} was revoked", self.machine_name(peer))),
+            RevocationTarget::Ticket { name, with_machines: false, .. } => {
+                (None, format!("the ticket {name} was closed"))
+            }
+            RevocationTarget::Ticket { name, .. } => (None, format!("the ticket {name} and its machines were revoked")),
+            RevocationTarget::Once(_) => (None, "a ticket for one machine was closed".to_owned()),
+            RevocationTarget::Grant { .. } | RevocationTarget::Later(_) => return,
         };
         self.emit(EventKind::MemberRevoked, peer, text);
     }
 
-    /// This seed learns only now that a ticket was closed. Who came with it since may be a thief under a new identity.
-    fn tell_late(&mut self, entry: &Revocation) {
-        let ShutOut::Ticket { name, number, with_machines: false } = &entry.shut_out else { return };
-        let has_closed = |terms: &Terms| terms.ticket == *name && terms.number <= *number;
+    /// Raises an alarm for machines that have enrolled with a ticket after it was closed elsewhere. They may be a
+    /// thief's.
+    fn emit_late_enrolments(&mut self, entry: &Revocation) {
+        let RevocationTarget::Ticket { name, number, with_machines: false } = &entry.target else { return };
+        let has_closed = |claims: &TicketClaims| claims.ticket == *name && claims.number <= *number;
         let is_late = |node: &NodeRecord| {
-            node.first_seen > entry.at && !node.is_known_by_grant && node.terms.as_ref().is_some_and(has_closed)
+            node.first_seen > entry.at && !node.is_known_by_grant && node.claims.as_ref().is_some_and(has_closed)
         };
         let late = self.fleet().iter().filter(|(_, node)| is_late(node)).map(|(peer, _)| peer.to_string());
         let late: Vec<String> = late.collect();
@@ -308,12 +310,12 @@ impl Engine {
     /// Moves the revoked machines from a seed's fleet to its record of them.
     pub(in crate::engine) fn forget_revoked(&mut self) {
         let revoked = &self.members.revoked;
-        let gone = self.fleet().iter().filter(|(peer, node)| revoked.shuts_out(peer, node.terms.as_ref()));
+        let gone = self.fleet().iter().filter(|(peer, node)| revoked.is_revoked(peer, node.claims.as_ref()));
         let gone: Vec<PeerId> = gone.map(|(peer, _)| peer.clone()).collect();
         for peer in gone {
-            if let Some(terms) = self.fleet.registry.terms().get(&peer).cloned() {
+            if let Some(claims) = self.fleet.registry.claims().get(&peer).cloned() {
                 let name = self.fleet().get(&peer).and_then(|node| node.status.name.clone());
-                self.members.access.revoked_machines.insert(peer.clone(), RevokedMachineRecord { name, terms });
+                self.members.access.revoked_machines.insert(peer.clone(), RevokedMachineRecord { name, claims });
                 self.members.has_unsaved = true;
             }
             self.fleet.registry.forget(&peer);

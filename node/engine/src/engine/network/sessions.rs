@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use updraft_protocol::digest::Digest;
-use updraft_protocol::members::{Member, Refusal, Standing};
+use updraft_protocol::members::{Member, MemberRole, Refusal};
 use updraft_protocol::meta::MetaFile;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::{BlockRange, ControlMessage, Hello, site_hash};
@@ -138,12 +138,15 @@ impl Engine {
 
     fn connected(&mut self, peer: &PeerId, address: String, outbound: bool, member: Member, now: Now) {
         // The peer may have been banned or revoked since its admission.
-        if self.peers.is_banned(peer) || self.is_shut_out(peer, &member) || !self.admit(peer, &address, &member, now) {
+        if self.peers.is_banned(peer)
+            || self.is_member_revoked(peer, &member)
+            || !self.admit(peer, &address, &member, now)
+        {
             self.push(SwarmEffect::Disconnect { peer: peer.clone() });
             return;
         }
         self.emit(EventKind::PeerConnected, Some(peer), format!("connected at {address}"));
-        if member.standing == Standing::Seed {
+        if member.role == MemberRole::Seed {
             self.members.refusals.clear();
         }
         // This session may replace an earlier one.
@@ -164,7 +167,7 @@ impl Engine {
         self.peers.disconnected(peer, now.mono_ms);
         self.requests.disconnected(peer);
         self.pushes.incoming.disconnected(peer);
-        self.await_no_list(peer);
+        self.end_notice_sync(peer);
         let outcome = self.fetch.disconnected(peer, now.mono_ms);
         self.apply_outcome(outcome, now);
         self.emit(EventKind::PeerDisconnected, Some(peer), reason);
@@ -175,7 +178,7 @@ impl Engine {
         let (instance, revoked, sha256) = (hello.instance, hello.revoked, hello.timestamp_sha256);
         let head = HeadVersions { root: hello.root_version, timestamp: hello.timestamp_version };
         if let Err(reason) = self.peers.on_hello(peer, hello) {
-            self.part_from(peer, reason);
+            self.end_session_with(peer, reason);
             return;
         }
         if let Some(other) = self.peers.detect_duplicate(peer, instance)
@@ -290,8 +293,7 @@ impl Engine {
         self.peers.rotate(now.mono_ms, &mut self.effects);
         let is_stalled = self.check_stalled(now);
         // Seeds ignore the reports of guests.
-        let has_report =
-            self.standing() != Standing::Guest && (self.status_needs_seed(now) || self.turn_needs_seed(now));
+        let has_report = self.role() != MemberRole::Guest && (self.status_needs_seed(now) || self.turn_needs_seed(now));
         let needs_seed = is_stalled || self.pushes.outgoing.is_some() || has_report;
         if needs_seed && self.peers.dial_seeds(now.mono_ms, &mut self.effects) && is_stalled {
             // Back off, so that a fleet does not overload a seed that lacks the release.

@@ -108,7 +108,7 @@ impl Engine {
         self.reconcile(now);
         // An expired brake is gone again, and must not circulate.
         if self.brakes.signed().any(|known| known == signed) && self.clock(now).is_trusted() {
-            self.keep_membership();
+            self.save_membership();
             for peer in self.peers.ready().into_iter().filter(|peer| Some(peer) != from) {
                 self.push(SwarmEffect::Control { peer, message: ControlMessage::Brake(signed.clone()) });
             }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use semver::Version;
 use updraft_protocol::digest::Digest;
-use updraft_protocol::members::Standing;
+use updraft_protocol::members::MemberRole;
 use updraft_protocol::names::Product;
 use updraft_protocol::node_status::{Label, NodeStatus};
 use updraft_protocol::outcome::{InstallOutcome, InstallReport, truncate_message};
@@ -119,8 +119,8 @@ impl Engine {
             registry.mark_seen(peer, now.wall);
             registry.edit(peer, |node| (node.is_lost, node.address) = (false, ip_of(&session.address)));
         }
-        if let Some(grant) = session.member.grant.as_ref().filter(|grant| grant.standing == Standing::Member) {
-            registry.note_ticket(peer, &grant.terms);
+        if let Some(grant) = session.member.grant.as_ref().filter(|grant| grant.role == MemberRole::Member) {
+            registry.note_ticket(peer, &grant.claims);
         }
         registry.mark_uncounted(peer);
     }

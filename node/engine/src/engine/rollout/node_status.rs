@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use rand::RngExt as _;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::limits::{MAX_CLOSED_GATES, MAX_REPORTED_PRODUCTS};
-use updraft_protocol::members::Standing;
+use updraft_protocol::members::MemberRole;
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::node_status::{ClosedGate, NodeStatus, ProductRecord};
 use updraft_protocol::outcome::{FailureOutput, InstallOutcome, InstallReport, truncate_message};
@@ -187,7 +187,7 @@ impl Engine {
     /// The connected seeds to which this machine sends status reports. Empty on a guest.
     pub(crate) fn seeds(&self) -> Vec<PeerId> {
         let mut seeds = self.peers.ready();
-        seeds.retain(|peer| self.peers.is_seed(peer) && self.standing() != Standing::Guest);
+        seeds.retain(|peer| self.peers.is_seed(peer) && self.role() != MemberRole::Guest);
         seeds
     }
 

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use rand::RngExt as _;
 use semver::Version;
-use updraft_protocol::members::Standing;
+use updraft_protocol::members::MemberRole;
 use updraft_protocol::outcome::truncate_message;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
@@ -85,7 +85,7 @@ impl Engine {
     /// group. A guest never does.
     pub(crate) fn update_groups(&mut self, view: &CatalogView, now: Now) -> bool {
         self.turns.has_groups = view.channels.values().any(|policy| !policy.turns.is_empty());
-        if self.standing() == Standing::Guest || groups(view, &self.config.settings.labels).next().is_none() {
+        if self.role() == MemberRole::Guest || groups(view, &self.config.settings.labels).next().is_none() {
             return false;
         }
         let policies =

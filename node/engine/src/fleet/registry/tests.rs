@@ -130,12 +130,12 @@ fn follows(registry: &mut NodeRegistry, number: u32, now: UtcTime) {
     registry.update(&[peer(number)], now);
 }
 
-fn ticket(name: &str) -> Terms {
-    Terms::new(name.parse().expect("a name"), 0)
+fn ticket(name: &str) -> TicketClaims {
+    TicketClaims::new(name.parse().expect("a name"), 0)
 }
 
-fn build_machine() -> Terms {
-    Terms { member_for_s: Some(600), ..ticket("ci") }
+fn build_machine() -> TicketClaims {
+    TicketClaims { member_for_s: Some(600), ..ticket("ci") }
 }
 
 #[test]
@@ -144,17 +144,17 @@ fn an_enrolled_machine_is_listed_with_its_claims_until_it_is_forgotten() {
     for number in 0..20_000 {
         registry.enrol(&peer(number), ticket("default"), at(0));
     }
-    let before = registry.terms();
+    let before = registry.claims();
     registry.enrol(&peer(7), ticket("default"), at(1));
-    assert!(Arc::ptr_eq(&before, &registry.terms()), "nothing to copy or to compare");
+    assert!(Arc::ptr_eq(&before, &registry.claims()), "nothing to copy or to compare");
     registry.enrol(&peer(7), ticket("acme"), at(2));
     assert!(registry.forget(&peer(8)) && !registry.forget(&peer(8)));
-    let after = registry.terms();
+    let after = registry.claims();
     assert_eq!((before.len(), after.len(), &after[&peer(7)]), (20_000, 19_999, &ticket("acme")));
     let mut restored = NodeRegistry::default();
     restored.restore(registry.take_all().0, at(3));
     restored.update(&[], at(3).plus_days(1_000));
-    assert_eq!(restored.terms(), after);
+    assert_eq!(restored.claims(), after);
 }
 
 #[test]
@@ -164,29 +164,29 @@ fn a_machine_that_was_forgotten_and_comes_back_has_its_ticket_on_the_list_and_no
     registry.forget(&peer(1));
     registry.mark_seen(&peer(1), at(1));
     registry.note_ticket(&peer(1), &ticket("acme"));
-    assert_eq!(registry.nodes[&peer(1)].terms, Some(ticket("acme")));
+    assert_eq!(registry.nodes[&peer(1)].claims, Some(ticket("acme")));
     let mut restored = NodeRegistry::default();
     restored.restore(registry.take_all().0, at(2));
     for registry in [&mut registry, &mut restored] {
-        assert!(registry.terms().is_empty(), "a thief of the key can sign a grant");
+        assert!(registry.claims().is_empty(), "a thief of the key can sign a grant");
         registry.enrol(&peer(1), ticket("acme"), at(3));
-        assert_eq!(registry.terms().len(), 1);
+        assert_eq!(registry.claims().len(), 1);
     }
 }
 
 #[test]
 fn machines_leave_a_day_after_their_membership_ended_by_itself() {
     let mut registry = NodeRegistry::default();
-    let customer = Terms { until: Some(at(600)), ..ticket("acme") };
+    let customer = TicketClaims { until: Some(at(600)), ..ticket("acme") };
     let all = [build_machine(), customer.clone(), customer, ticket("default")];
-    for (number, terms) in (0..).zip(all) {
-        registry.enrol(&peer(number), terms, at(0));
+    for (number, claims) in (0..).zip(all) {
+        registry.enrol(&peer(number), claims, at(0));
     }
     registry.update(&[], at(DAY_S - 1));
     assert_eq!(registry.nodes.len(), 4);
     registry.update(&[peer(2)], at(DAY_S));
     assert_eq!(registry.take_changes(10).1, [peer(0), peer(1)]);
-    assert_eq!(registry.terms().len(), 2, "one of them is connected");
+    assert_eq!(registry.claims().len(), 2, "one of them is connected");
 }
 
 #[test]

@@ -76,14 +76,14 @@ fn a_crowd_of_guests_gives_way_to_members() {
 #[test]
 fn a_node_without_a_grant_dials_only_the_peers_of_its_ticket() {
     let mut newcomer = peers();
-    newcomer.set_own_role(Standing::Member, false);
+    newcomer.set_own_role(MemberRole::Member, false);
     newcomer.add_ticket_addresses(&[format!("/ip4/192.0.2.1/tcp/1/p2p/{}", peer(1))]);
     newcomer.add_local_peer(&peer(2), &[ADDRESS.to_owned()]);
     assert_eq!(dials(&mut newcomer, 0), [peer(1)]);
-    newcomer.set_own_role(Standing::Member, true);
+    newcomer.set_own_role(MemberRole::Member, true);
     assert_eq!(dials(&mut newcomer, 0), [peer(2)]);
     let mut guest = peers();
-    guest.set_own_role(Standing::Guest, false);
+    guest.set_own_role(MemberRole::Guest, false);
     guest.add_local_peer(&peer(2), &[ADDRESS.to_owned()]);
     assert_eq!(dials(&mut guest, 0), [peer(2)]);
 }

@@ -1,11 +1,11 @@
-//! Who is shut out if an operator names machines, or a ticket.
+//! `updraft revoke`: the revocations for the machines or the ticket that an operator names.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::path::PathBuf;
 
 use updraft_protocol::key::SigningKey;
-use updraft_protocol::members::{Revoked, ShutOut, Standing, Terms};
+use updraft_protocol::members::{MemberRole, RevocationTarget, Revoked, TicketClaims};
 use updraft_protocol::node_status::Label;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::tuf::{RoleName, TrustedMetadata};
@@ -32,7 +32,7 @@ struct Known {
     /// The name with which it enrolled, if it has changed that.
     first_name: Option<Label>,
     /// Of the ticket with which it has joined.
-    terms: Option<Terms>,
+    claims: Option<TicketClaims>,
     is_seed: bool,
 }
 
@@ -40,10 +40,10 @@ struct Known {
 #[derive(Debug, Default)]
 struct Plan {
     /// What must be signed for it. What holds already is not signed again.
-    entries: Vec<ShutOut>,
+    entries: Vec<RevocationTarget>,
     machines: BTreeSet<PeerId>,
-    /// Tickets that let nobody in any more, with the terms of the one that takes their place.
-    tickets: BTreeMap<Label, Option<Terms>>,
+    /// The closed tickets, with the claims of their successors.
+    tickets: BTreeMap<Label, Option<TicketClaims>>,
     warnings: Vec<String>,
 }
 
@@ -67,22 +67,24 @@ impl Plan {
         let mut plan = Self::default();
         for name in &request.machines {
             let peer = find(name, known)?;
-            let terms = known.get(&peer).and_then(|machine| machine.terms.as_ref());
+            let claims = known.get(&peer).and_then(|machine| machine.claims.as_ref());
             if !revoked.has_machine(&peer) {
-                plan.entries.push(ShutOut::Machine(peer.clone()));
-                if terms.is_none() && !request.keep_ticket {
+                plan.entries.push(RevocationTarget::Machine(peer.clone()));
+                if claims.is_none() && !request.keep_ticket {
                     plan.warnings.push(format!("nobody knows here with which ticket {name} has joined, so that it is still open; close it at the seed: `updraft revoke --ticket NAME --keep-machines`"));
                 }
             }
-            if let Some(terms) = terms.filter(|_| !request.keep_ticket) {
-                let (name, number) = (terms.ticket.clone(), terms.number);
+            if let Some(claims) = claims.filter(|_| !request.keep_ticket) {
+                let (name, number) = (claims.ticket.clone(), claims.number);
                 // Others of the name of a ticket for one machine may still be waiting for theirs.
-                let closed = terms.once.map_or(ShutOut::Ticket { name, number, with_machines: false }, ShutOut::Once);
-                if !revoked.closes(terms) && !plan.entries.contains(&closed) {
+                let closed = claims
+                    .once
+                    .map_or(RevocationTarget::Ticket { name, number, with_machines: false }, RevocationTarget::Once);
+                if !revoked.closes(claims) && !plan.entries.contains(&closed) {
                     plan.entries.push(closed);
                 }
-                if terms.once.is_none() {
-                    plan.replace(&terms.ticket, Some(terms), known, revoked);
+                if claims.once.is_none() {
+                    plan.replace(&claims.ticket, Some(claims), known, revoked);
                 }
             }
             plan.machines.insert(peer);
@@ -90,10 +92,10 @@ impl Plan {
         if let Some(name) = &request.ticket {
             let number = revoked.closed(name.as_str()).next;
             let with_machines = !request.keep_machines;
-            plan.entries.push(ShutOut::Ticket { name: name.clone(), number, with_machines });
+            plan.entries.push(RevocationTarget::Ticket { name: name.clone(), number, with_machines });
             let machines = known.iter().filter(|(_, machine)| !machine.is_seed);
-            let joined = machines.filter_map(|(peer, machine)| Some((peer, machine.terms.as_ref()?)));
-            let joined = joined.filter(|(_, terms)| terms.ticket == *name);
+            let joined = machines.filter_map(|(peer, machine)| Some((peer, machine.claims.as_ref()?)));
+            let joined = joined.filter(|(_, claims)| claims.ticket == *name);
             if with_machines {
                 plan.machines.extend(joined.map(|(peer, _)| peer.clone()));
                 plan.tickets.insert(name.clone(), None);
@@ -105,12 +107,19 @@ impl Plan {
     }
 
     /// The next ticket of a name is like the newest one with which a machine has joined: a seed keeps no list of tickets.
-    /// `own`: that of the machine that is shut out.
-    fn replace(&mut self, name: &Label, own: Option<&Terms>, known: &BTreeMap<PeerId, Known>, revoked: &Revoked) {
-        let used = known.values().filter(|machine| !machine.is_seed).filter_map(|machine| machine.terms.as_ref());
-        let used = used.chain(own).filter(|terms| terms.ticket == *name && terms.once.is_none());
-        let newest = used.clone().max_by_key(|terms| terms.number);
-        let differs = |newest: &Terms| used.clone().any(|other| other.number == newest.number && other != newest);
+    /// `own`: that of the machine that is revoked.
+    fn replace(
+        &mut self,
+        name: &Label,
+        own: Option<&TicketClaims>,
+        known: &BTreeMap<PeerId, Known>,
+        revoked: &Revoked,
+    ) {
+        let used = known.values().filter(|machine| !machine.is_seed).filter_map(|machine| machine.claims.as_ref());
+        let used = used.chain(own).filter(|claims| claims.ticket == *name && claims.once.is_none());
+        let newest = used.clone().max_by_key(|claims| claims.number);
+        let differs =
+            |newest: &TicketClaims| used.clone().any(|other| other.number == newest.number && other != newest);
         let is_unsure = newest.is_some_and(|newest| revoked.closes(newest) || differs(newest));
         if self.tickets.insert(name.clone(), newest.cloned()).is_none() && is_unsure {
             self.warnings.push(format!(
@@ -132,7 +141,7 @@ fn members_key(keys: &PublisherKeys, trusted: &TrustedMetadata) -> Result<Signin
 }
 
 impl CallHandler {
-    /// Shuts out whom a request names. `file` is that of the key in it, if the client opened it.
+    /// Revokes what a request names. `file` is that of the key in it, if the client opened it.
     pub(crate) async fn revoke(&self, request: RevokeRequest, file: Option<File>) -> CallResult {
         if request.machines.is_empty() && request.ticket.is_none() {
             return Err(ErrorBody::new(ErrorCode::Usage, "the request names neither a machine nor a ticket"));
@@ -142,7 +151,7 @@ impl CallHandler {
             None => None,
         };
         let shutting_out =
-            self.event_loop.run(move |runtime| Box::pin(async move { runtime.shut_out(&request, key).await }));
+            self.event_loop.run(move |runtime| Box::pin(async move { runtime.target(&request, key).await }));
         let answer = shutting_out.await??;
         self.wait_until_durable().await?;
         Ok(answer)
@@ -156,7 +165,7 @@ impl CallHandler {
 }
 
 impl Runtime {
-    async fn shut_out(&mut self, request: &RevokeRequest, key: Option<SigningKey>) -> CallResult {
+    async fn target(&mut self, request: &RevokeRequest, key: Option<SigningKey>) -> CallResult {
         let known = self.known_machines();
         let Plan { entries, machines, tickets, mut warnings } = Plan::new(request, &known, self.engine.revoked())?;
         if machines.contains(&self.peer_id) {
@@ -170,8 +179,8 @@ impl Runtime {
             let text = "no other machine knows this yet; they learn of it when this node runs and reaches one of them";
             warnings.push(text.to_owned());
         }
-        let closed = |(name, terms): (Label, Option<Terms>)| {
-            let new_ticket = terms.and_then(|terms| self.next_ticket(terms));
+        let closed = |(name, claims): (Label, Option<TicketClaims>)| {
+            let new_ticket = claims.and_then(|claims| self.next_ticket(claims));
             ClosedTicket { name, new_ticket }
         };
         let tickets = tickets.into_iter().map(closed).collect();
@@ -188,14 +197,14 @@ impl Runtime {
         let own = Some(self.peer_id.clone()).filter(|_| self.config.role == NodeRole::Seed);
         let seeds = self.engine.listed_seeds().iter().cloned().chain(own);
         let seeds = seeds.map(|peer| (peer, Known { is_seed: true, ..Known::default() }));
-        let gone = self.engine.revoked().notices().values().filter_map(|notice| match &notice.shut_out {
-            ShutOut::Machine(peer) => Some((peer.clone(), Known::default())),
+        let gone = self.engine.revoked().notices().values().filter_map(|notice| match &notice.target {
+            RevocationTarget::Machine(peer) => Some((peer.clone(), Known::default())),
             _ => None,
         });
         let sessions = self.engine.peer_views().into_iter().map(|view| {
             let member = view.session.member;
-            let is_seed = member.standing == Standing::Seed;
-            (view.peer, Known { terms: member.grant.map(|grant| grant.terms), is_seed, ..Known::default() })
+            let is_seed = member.role == MemberRole::Seed;
+            (view.peer, Known { claims: member.grant.map(|grant| grant.claims), is_seed, ..Known::default() })
         });
         let mut known = BTreeMap::<PeerId, Known>::new();
         known.extend(gone.chain(seeds).chain(sessions));
@@ -203,18 +212,18 @@ impl Runtime {
             let machine = known.entry(peer.clone()).or_default();
             (machine.name, machine.first_name) = (node.status.name.clone(), node.first_name.clone());
             // One that was forgotten and came back is known by its grant alone.
-            machine.terms = node.terms.clone().or(machine.terms.take());
+            machine.claims = node.claims.clone().or(machine.claims.take());
         }
         known
     }
 
-    /// The ticket with these terms that is open now. There is none for one machine alone, or without an address.
-    fn next_ticket(&self, terms: Terms) -> Option<String> {
-        if self.config.role == NodeRole::Peer || terms.once.is_some() || terms.is_over(wall_clock()) {
+    /// The ticket with these claims that is open now. There is none for one machine alone, or without an address.
+    fn next_ticket(&self, claims: TicketClaims) -> Option<String> {
+        if self.config.role == NodeRole::Peer || claims.once.is_some() || claims.is_over(wall_clock()) {
             return None;
         }
-        let number = self.engine.revoked().closed(terms.ticket.as_str()).next;
-        let pass = self.pass(&Terms { number, ..terms }).ok()?;
+        let number = self.engine.revoked().closed(claims.ticket.as_str()).next;
+        let pass = self.pass(&TicketClaims { number, ..claims }).ok()?;
         let ticket = self.ticket(&[], &[], Some(pass))?;
         (!ticket.addresses.is_empty()).then(|| ticket.to_string())
     }
@@ -245,26 +254,26 @@ mod tests {
         text.parse().expect("a name")
     }
 
-    fn terms(ticket: &str, number: u32) -> Terms {
-        Terms::new(label(ticket), number)
+    fn claims(ticket: &str, number: u32) -> TicketClaims {
+        TicketClaims::new(label(ticket), number)
     }
 
     /// A seed, two machines of one ticket, and one of another.
     fn known() -> BTreeMap<PeerId, Known> {
-        let machine = |number: u8, terms| Known {
+        let machine = |number: u8, claims| Known {
             name: Some(label(&format!("pc-{number}"))),
             first_name: None,
-            terms,
+            claims,
             is_seed: number == 0,
         };
-        let terms = [None, Some(terms("acme", 0)), Some(terms("acme", 1)), Some(terms("default", 0))];
-        (0..).zip(terms).map(|(number, terms)| (peer(number), machine(number, terms))).collect()
+        let claims = [None, Some(claims("acme", 0)), Some(claims("acme", 1)), Some(claims("default", 0))];
+        (0..).zip(claims).map(|(number, claims)| (peer(number), machine(number, claims))).collect()
     }
 
     fn plan(request: &RevokeRequest, revoked: &mut Revoked) -> Result<Plan, ErrorBody> {
         let plan = Plan::new(request, &known(), revoked)?;
-        for shut_out in plan.entries.clone() {
-            let entry = Revocation { shut_out, at: wall_clock() };
+        for target in plan.entries.clone() {
+            let entry = Revocation { target, at: wall_clock() };
             revoked.add(entry.sign(&Digest::ZERO, &SigningKey::from_seed([1; 32])), entry);
         }
         Ok(plan)
@@ -275,23 +284,23 @@ mod tests {
         let mut revoked = Revoked::default();
         let request = RevokeRequest { machines: vec!["pc-3".to_owned()], ..RevokeRequest::default() };
         let first = plan(&request, &mut revoked).expect("known");
-        let ticket = ShutOut::Ticket { name: label("default"), number: 0, with_machines: false };
-        assert_eq!(first.entries, [ShutOut::Machine(peer(3)), ticket]);
-        assert_eq!(first.tickets, BTreeMap::from([(label("default"), Some(terms("default", 0)))]));
+        let ticket = RevocationTarget::Ticket { name: label("default"), number: 0, with_machines: false };
+        assert_eq!(first.entries, [RevocationTarget::Machine(peer(3)), ticket]);
+        assert_eq!(first.tickets, BTreeMap::from([(label("default"), Some(claims("default", 0)))]));
         let again = plan(&request, &mut revoked).expect("known");
         assert_eq!((again.entries.len(), again.machines, again.tickets), (0, first.machines, first.tickets));
 
         let kept = RevokeRequest { machines: vec!["pc-1".to_owned()], keep_ticket: true, ..RevokeRequest::default() };
         let kept = plan(&kept, &mut revoked).expect("known");
-        assert_eq!((kept.entries, kept.tickets.len()), (vec![ShutOut::Machine(peer(1))], 0));
+        assert_eq!((kept.entries, kept.tickets.len()), (vec![RevocationTarget::Machine(peer(1))], 0));
     }
 
     #[test]
     fn a_machine_with_an_old_ticket_does_not_bring_the_rights_of_that_back() {
-        let paid = Terms { products: ["app".parse().expect("a name")].into(), ..terms("acme", 1) };
+        let paid = TicketClaims { products: ["app".parse().expect("a name")].into(), ..claims("acme", 1) };
         let mut known = known();
-        known.get_mut(&peer(2)).expect("known").terms = Some(paid.clone());
-        known.get_mut(&peer(3)).expect("known").terms = Some(Terms { once: Some(7), ..terms("acme", 2) });
+        known.get_mut(&peer(2)).expect("known").claims = Some(paid.clone());
+        known.get_mut(&peer(3)).expect("known").claims = Some(TicketClaims { once: Some(7), ..claims("acme", 2) });
         let request = RevokeRequest { machines: vec!["pc-1".to_owned()], ..RevokeRequest::default() };
         let plan = Plan::new(&request, &known, &Revoked::default()).expect("known");
         assert_eq!((&plan.tickets[&label("acme")], plan.warnings.len()), (&Some(paid), 0));
@@ -308,12 +317,15 @@ mod tests {
 
     #[test]
     fn a_ticket_for_one_machine_takes_no_other_along() {
-        let terms = Terms { once: Some(7), ..terms("default", 0) };
-        let machine = Known { name: Some(label("till-7")), terms: Some(terms), ..Known::default() };
+        let claims = TicketClaims { once: Some(7), ..claims("default", 0) };
+        let machine = Known { name: Some(label("till-7")), claims: Some(claims), ..Known::default() };
         let known = BTreeMap::from([(peer(1), machine)]);
         let request = RevokeRequest { machines: vec!["till-7".to_owned()], ..RevokeRequest::default() };
         let plan = Plan::new(&request, &known, &Revoked::default()).expect("known");
-        assert_eq!((plan.entries, plan.tickets.len()), (vec![ShutOut::Machine(peer(1)), ShutOut::Once(7)], 0));
+        assert_eq!(
+            (plan.entries, plan.tickets.len()),
+            (vec![RevocationTarget::Machine(peer(1)), RevocationTarget::Once(7)], 0)
+        );
     }
 
     #[test]
@@ -322,7 +334,7 @@ mod tests {
         let open = RevokeRequest { ticket: Some(label("acme")), keep_machines: true, ..RevokeRequest::default() };
         let posted = plan(&open, &mut revoked).expect("a ticket");
         assert!(posted.machines.is_empty() && !revoked.has_machine(&peer(1)));
-        assert_eq!(posted.tickets[&label("acme")], Some(terms("acme", 1)), "the new one is like the last one");
+        assert_eq!(posted.tickets[&label("acme")], Some(claims("acme", 1)), "the new one is like the last one");
         let left = plan(&RevokeRequest { keep_machines: false, ..open }, &mut revoked).expect("a ticket");
         assert_eq!(left.machines, BTreeSet::from([peer(1), peer(2)]));
         assert_eq!(left.tickets[&label("acme")], None);
@@ -338,7 +350,7 @@ mod tests {
         assert!(asked("pc-0").expect_err("the seed").message.contains("is a seed"));
         assert_eq!(asked("pc-9").expect_err("nobody").code, ErrorCode::NothingToDo);
         let stranger = stranger();
-        assert_eq!(asked(&stranger.to_string()), Ok(vec![ShutOut::Machine(stranger)]), "by its whole id");
+        assert_eq!(asked(&stranger.to_string()), Ok(vec![RevocationTarget::Machine(stranger)]), "by its whole id");
     }
 
     #[tokio::test]

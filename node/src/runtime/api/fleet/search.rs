@@ -151,8 +151,8 @@ impl<'a> FleetSnapshot<'a> {
             agent: node.status.agent.clone(),
             platform: node.status.platform.clone(),
             address: node.address,
-            ticket: node.terms.as_ref().map(|terms| terms.ticket.clone()),
-            ticket_until: node.terms.as_ref().and_then(|terms| terms.until),
+            ticket: node.claims.as_ref().map(|claims| claims.ticket.clone()),
+            ticket_until: node.claims.as_ref().and_then(|claims| claims.until),
             connected: contact == MachinePresence::Connected,
             first_seen: node.first_seen,
             last_seen: node.last_seen,
@@ -181,7 +181,7 @@ impl FleetFilter<'_> {
         };
         is_named
             && self.request.label.as_ref().is_none_or(has_label)
-            && self.request.ticket.as_ref().is_none_or(|name| node.terms.as_ref().is_some_and(|t| t.ticket == *name))
+            && self.request.ticket.as_ref().is_none_or(|name| node.claims.as_ref().is_some_and(|t| t.ticket == *name))
     }
 
     /// Whether a machine's product `entry` matches the filter. For a machine without products, `entry` is `None` and
@@ -210,7 +210,7 @@ fn contains_words(node: &NodeRecord, entry: Option<&ProductEntry<'_>>, words: &[
     };
     node.status.name.iter().for_each(|name| add(name));
     node.status.labels.iter().for_each(|(key, value)| add(&format_args!("{key}={value}")));
-    node.terms.iter().for_each(|terms| add(&terms.ticket));
+    node.claims.iter().for_each(|claims| add(&claims.ticket));
     if let Some(ProductEntry { followed, record, status }) = entry {
         add(&format_args!("{} {} {}", followed.0, followed.1, status.state));
         record.runs.iter().for_each(|version| add(version));

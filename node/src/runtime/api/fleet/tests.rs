@@ -2,7 +2,7 @@ use std::sync::Arc;
 
 use semver::Version;
 use updraft_protocol::digest::Digest;
-use updraft_protocol::members::Terms;
+use updraft_protocol::members::TicketClaims;
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::node_status::{ClosedGate, NodeStatus, ProductRecord};
 use updraft_protocol::outcome::{InstallOutcome, InstallReport, InstallResult};
@@ -57,7 +57,7 @@ fn machines() -> BTreeMap<PeerId, NodeRecord> {
         let site = if number < 5 { "berlin" } else { "rome" };
         NodeRecord {
             last_seen: if number == 1 { at(-1_000) } else { at(0) },
-            terms: Some(Terms::new(label(if number < 3 { "acme" } else { "default" }), 0)),
+            claims: Some(TicketClaims::new(label(if number < 3 { "acme" } else { "default" }), 0)),
             status: NodeStatus {
                 name: format!("kiosk-{number}").parse().ok(),
                 labels: [(label("site"), label(site))].into(),

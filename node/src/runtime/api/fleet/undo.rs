@@ -1,6 +1,6 @@
 //! `updraft revoke --undo`: takes revocations out of the access list.
 
-use updraft_protocol::members::ShutOut;
+use updraft_protocol::members::RevocationTarget;
 use updraft_protocol::peer::PeerId;
 
 use super::{matches_name, unique_match};
@@ -24,44 +24,47 @@ fn find_revoked(engine: &Engine, name: &str) -> Result<PeerId, ErrorBody> {
     let called = recorded.filter(|(peer, record)| matches_name(peer, record.name.as_ref(), name));
     let whole = name.parse::<PeerId>().ok().filter(|peer| peer.ed25519().is_some());
     let peer = whole.map_or_else(|| unique_match(called.map(|(peer, _)| peer.clone()).collect(), name), Ok)?;
-    match engine.revoked_machines().get(&peer).filter(|record| engine.revoked().ends(&record.terms)) {
+    match engine.revoked_machines().get(&peer).filter(|record| engine.revoked().ends(&record.claims)) {
         Some(record) if !engine.revoked().has_machine(&peer) => {
             Err(failure(format!("{name} was revoked with its ticket"))
-                .with_hint(format!("undo that: updraft revoke --undo --ticket {}", record.terms.ticket)))
+                .with_hint(format!("undo that: updraft revoke --undo --ticket {}", record.claims.ticket)))
         }
         _ => Ok(peer),
     }
 }
 
 /// The subjects of the revocations that `request` names.
-fn targets(engine: &Engine, request: &RevokeRequest) -> Result<Vec<ShutOut>, ErrorBody> {
+fn targets(engine: &Engine, request: &RevokeRequest) -> Result<Vec<RevocationTarget>, ErrorBody> {
     let mut targets = Vec::new();
     for name in &request.machines {
         targets.extend(
-            Some(find_revoked(engine, name)?).filter(|peer| engine.revoked().has_machine(peer)).map(ShutOut::Machine),
+            Some(find_revoked(engine, name)?)
+                .filter(|peer| engine.revoked().has_machine(peer))
+                .map(RevocationTarget::Machine),
         );
     }
-    let is_named =
-        |target: &&ShutOut| matches!(target, ShutOut::Ticket { name, .. } if request.ticket.as_ref() == Some(name));
-    targets.extend(engine.revoked().notices().values().map(|notice| &notice.shut_out).filter(is_named).cloned());
+    let is_named = |target: &&RevocationTarget| matches!(target, RevocationTarget::Ticket { name, .. } if request.ticket.as_ref() == Some(name));
+    targets.extend(engine.revoked().notices().values().map(|notice| &notice.target).filter(is_named).cloned());
     targets
-        .extend(engine.unconfirmed_revocations().filter(|_| request.unconfirmed).map(|notice| notice.shut_out.clone()));
+        .extend(engine.unconfirmed_revocations().filter(|_| request.unconfirmed).map(|notice| notice.target.clone()));
     if targets.is_empty() {
         return Err(ErrorBody::new(ErrorCode::NothingToDo, "there is no such revocation"));
     }
     Ok(targets)
 }
 
-fn describe(engine: &Engine, target: &ShutOut) -> String {
+fn describe(engine: &Engine, target: &RevocationTarget) -> String {
     match target {
-        ShutOut::Machine(peer) => match engine.revoked_machines().get(peer).and_then(|record| record.name.as_ref()) {
-            Some(name) => format!("the machine {name} ({})", peer.short()),
-            None => format!("the machine {peer}"),
-        },
-        ShutOut::Ticket { name, with_machines: true, .. } => format!("the ticket {name} with its machines"),
-        ShutOut::Ticket { name, .. } => format!("the ticket {name}"),
-        ShutOut::Grant { peer, .. } => format!("a grant of {peer}"),
-        ShutOut::Once(_) | ShutOut::Later(_) => "a ticket for one machine".to_owned(),
+        RevocationTarget::Machine(peer) => {
+            match engine.revoked_machines().get(peer).and_then(|record| record.name.as_ref()) {
+                Some(name) => format!("the machine {name} ({})", peer.short()),
+                None => format!("the machine {peer}"),
+            }
+        }
+        RevocationTarget::Ticket { name, with_machines: true, .. } => format!("the ticket {name} with its machines"),
+        RevocationTarget::Ticket { name, .. } => format!("the ticket {name}"),
+        RevocationTarget::Grant { peer, .. } => format!("a grant of {peer}"),
+        RevocationTarget::Once(_) | RevocationTarget::Later(_) => "a ticket for one machine".to_owned(),
     }
 }
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use updraft_engine::io::{OperatorCommand, RollbackOptions, TimeWindow, Weekdays};
-use updraft_protocol::members::Terms;
+use updraft_protocol::members::TicketClaims;
 use updraft_protocol::node_status::Labels;
 use updraft_simulation::product;
-use updraft_simulation::repository::members::terms;
+use updraft_simulation::repository::members::claims;
 use updraft_simulation::virtual_network::InstallBackup;
 
 use super::{HistoryDriver, node_of, platform_of, release_of, version_of};
@@ -35,9 +35,9 @@ fn maintenance_windows() -> Vec<TimeWindow> {
 impl HistoryDriver {
     pub(super) fn join(&mut self, spec: MachineSpec) {
         let machine = self.model.join(spec);
-        let terms = Terms { member_for_s: spec.is_short_lived.then_some(MEMBERSHIP_S), ..terms("machines") };
+        let claims = TicketClaims { member_for_s: spec.is_short_lived.then_some(MEMBERSHIP_S), ..claims("machines") };
         let node =
-            self.network.add_configured(&self.repository, &terms, (spec.needs_assignment, spec.has_steps), |config| {
+            self.network.add_configured(&self.repository, &claims, (spec.needs_assignment, spec.has_steps), |config| {
                 (config.platform, config.settings.labels) = (platform_of(spec.platform), labels_of(spec.ring));
                 config.settings.maintenance.windows = if spec.has_windows { maintenance_windows() } else { Vec::new() };
             });

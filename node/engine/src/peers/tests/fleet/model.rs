@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use updraft_protocol::digest::Digest;
-use updraft_protocol::members::{Member, Standing};
+use updraft_protocol::members::{Member, MemberRole};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::{ControlMessage, Hello};
 
@@ -90,7 +90,7 @@ fn address(index: usize) -> String {
 }
 
 fn member(index: usize) -> Member {
-    if index == 0 { Member::seed() } else { Member { standing: Standing::Member, grant: None, is_new: false } }
+    if index == 0 { Member::seed() } else { Member { role: MemberRole::Member, grant: None, is_new: false } }
 }
 
 impl OverlayModel {
