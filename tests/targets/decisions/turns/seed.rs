@@ -4,6 +4,7 @@ use semver::Version;
 use updraft_engine::Engine;
 use updraft_engine::io::{Effect, Input, Now, SavedState, StoreEffect, SwarmEffect, SwarmInput};
 use updraft_protocol::digest::Digest;
+use updraft_protocol::members::{Member, TicketClaims};
 use updraft_protocol::names::Channel;
 use updraft_protocol::node_status::{NodeStatus, ProductRecord};
 use updraft_protocol::outcome::{InstallOutcome, InstallReport};
@@ -12,7 +13,7 @@ use updraft_protocol::rollout::{ChannelPause, ChannelPolicy, HaltThreshold};
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::transfer::{ControlMessage, Hello};
 use updraft_simulation::disk::config;
-use updraft_simulation::repository::members::member;
+use updraft_simulation::repository::members::{claims, member, member_with};
 
 use super::*;
 
@@ -70,9 +71,13 @@ impl TurnSeed {
     }
 
     fn connect(&mut self, n: u8) {
+        self.connect_as(n, member());
+    }
+
+    fn connect_as(&mut self, n: u8, member: Member) {
         let address = format!("/ip4/192.0.2.{n}/tcp/1");
         let hello = Hello { root_version: 1, timestamp_version: 1, ..Hello::default() };
-        self.receive(SwarmInput::Connected { peer: peer(n), address, outbound: false, member: member() });
+        self.receive(SwarmInput::Connected { peer: peer(n), address, outbound: false, member });
         for message in [ControlMessage::Hello(hello), status(n, None)] {
             self.receive(SwarmInput::Control { peer: peer(n), message });
         }
@@ -221,4 +226,13 @@ fn a_machine_that_vanished_in_its_turn_blocks_an_update_and_no_rollback() {
         seed.receive(SwarmInput::Disconnected { peer: peer(1), reason: String::new() });
         assert_eq!(seed.request(2).is_ok(), is_recalled);
     }
+}
+
+#[test]
+fn a_ticket_for_another_product_takes_no_turn() {
+    let mut seed = TurnSeed::new(open());
+    let products = ["tool".parse().expect("a name")].into();
+    seed.connect_as(4, member_with(TicketClaims { products, ..claims("acme") }));
+    seed.request_as(4, true).expect_err("it would block the group");
+    assert_eq!(seed.request(1), Ok(()));
 }

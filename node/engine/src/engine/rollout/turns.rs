@@ -214,10 +214,13 @@ impl Engine {
     }
 
     fn on_turn_request(&mut self, peer: &PeerId, followed: &ChannelKey, version: Version, has_begun: bool, now: Now) {
+        let allowed = self.products_of_peer(peer);
         let rate = self.fleet.rates.get_mut(peer);
         let before = self.turns.granted.get(peer).map(|turn| turn.since);
         let result = if rate.is_some_and(|rate| !rate.take(1, now.mono_ms)) {
             Err("this machine sends too many messages to the seed".to_owned())
+        } else if !allowed.is_empty() && !allowed.contains(&followed.0) {
+            Err(format!("the ticket of this machine is not for {}", followed.0))
         } else if has_begun || before.is_some() {
             Ok(())
         } else {
