@@ -82,10 +82,10 @@ impl Subscription {
             inspection: InspectionState::default(),
             effects: Vec::new(),
         };
+        subscription.give_up_installed();
         if let Some(entry) = journal.filter(|entry| entry.state.is_uninterruptible()) {
             subscription.resume(&entry, &disk, now_ms);
         } else {
-            subscription.give_up_installed();
             // The launcher has put a newer package in the place of the installed release.
             let package = subscription.settings.package_version.as_ref().filter(|_| disk.current.is_none());
             subscription.installed.take_if(|installed| Some(&installed.version) < package);

@@ -74,6 +74,16 @@ fn a_probation_that_a_yank_has_ended_is_no_failure_after_a_restart_during_the_ro
 }
 
 #[test]
+fn the_fault_of_an_irreversible_release_is_not_reported_for_the_one_before_after_a_restart() {
+    let stranding =
+        HistoryStep::Publish(ReleaseSpec { health: ReleaseHealth::Bad, is_irreversible: true, ..ReleaseSpec::PLAIN });
+    let restart = HistoryStep::Machine(0, MachineAction::Restart(StopKind::Shutdown));
+    // An unhealthy machine counts against a release only while another one has yet to install it.
+    let join = HistoryStep::Join(MachineSpec::PLAIN);
+    check(&[MachineSpec::PLAIN], &[PUBLISH, LONG_WAIT, stranding, LONG_WAIT, join, PUBLISH, SHORT_WAIT, restart]);
+}
+
+#[test]
 fn install_now_does_not_apply_to_a_release_that_is_published_while_it_runs() {
     let publish = HistoryStep::Publish(ReleaseSpec { rollout: Some(RolloutPlan::LAB_FIRST), ..ReleaseSpec::PLAIN });
     check(&[MachineSpec::PLAIN], &[YANK, SHORT_WAIT, HistoryStep::Machine(0, MachineAction::InstallNow), publish]);
