@@ -1,8 +1,8 @@
 //! Membership: the claims of a ticket, the grant that proves an enrolment, and revocations.
 //!
 //! A key of the role `members` signs each statement, with its kind, repository and subject. So a [`Grant`] is no
-//! secret: a connection proves the peer id of both ends, and no other machine can use it. A ticket is a secret, because
-//! it enrols whoever holds it.
+//! secret: a connection proves the peer id of both ends, and no other machine can use it. A ticket is a secret:
+//! any machine can enrol with it.
 
 mod access_list;
 mod admission;
@@ -125,7 +125,7 @@ pub struct Grant {
 pub enum GrantSubject<'a> {
     /// The machine with this peer id.
     Machine(&'a PeerId),
-    /// Whoever presents the grant as an HTTP token.
+    /// An HTTP client that presents the grant as a bearer token.
     Bearer,
 }
 

@@ -134,7 +134,7 @@ pub struct Subscription {
     pub(crate) min_version: Option<Version>,
     pub(crate) assignment: Assignment,
     pub(crate) predecessor: Option<Predecessor>,
-    /// A release that runs without having passed a probation: it was found in place, or there is no way back from it.
+    /// A release that runs without having passed a probation: it was found in place, or is irreversible.
     unproven: Option<InstalledRelease>,
     /// The releases that have passed a probation in this directory.
     proven: Vec<InstalledRelease>,

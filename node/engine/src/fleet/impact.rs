@@ -116,7 +116,7 @@ impl PolicyChange<'_> {
         let began = record.last.as_ref().filter(|last| last.outcome == InstallOutcome::Began).map(|last| &last.version);
         let is_yanked = |version: &Version| after.yanked.contains(version) && !before.yanked.contains(version);
         let is_rollback = after.is_rolled_back() && (after.recalled != before.recalled || after.pause != before.pause);
-        // A machine has no way back from the moment at which it starts such a release.
+        // A machine cannot roll back once it has started an irreversible release.
         if is_rollback && record.min_version.as_ref() > after.newest_version() {
             return Some(MachineEffect::Irreversible);
         }

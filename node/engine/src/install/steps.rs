@@ -263,7 +263,7 @@ impl Subscription {
             // The journal could not be written, so the start was not tried.
             FailureCause::Environment => self.retry_uncounted(&failure.reason, now_ms),
             _ if cause.is_rollback() => self.rollback_start_failed(&failure, now_ms),
-            // A boot may have started the release, so that there is no way back.
+            // A boot may have started this irreversible release, which forbids a rollback.
             FailureCause::Starter if self.is_past_return() => self.retry_uncounted(&failure.reason, now_ms),
             FailureCause::Starter => {
                 self.back_off(to, &failure.reason, now_ms);

@@ -40,7 +40,7 @@ const MAX_ADDRESSES: usize = 2;
 /// Maximum number of concurrent hole punches that other peers initiated through one rendezvous peer. Bounds the dials
 /// that a neighbour can trigger.
 const MAX_UNSOLICITED: usize = 8;
-/// The same for a bootstrap peer, through which most hole punches go.
+/// The limit of `MAX_UNSOLICITED` for a bootstrap peer, through which most hole punches go.
 const MAX_UNSOLICITED_BY_BOOTSTRAP: usize = 16;
 
 /// Counts of this node's hole punches, by outcome.

@@ -111,7 +111,7 @@ impl Runtime {
         };
         let sign = |target| {
             let mut notice = Revocation { target, at: wall_clock() };
-            // The same notice may have been undone within this second.
+            // A notice needs a later time if an identical one was undone within this second.
             while self.engine.is_undone(&notice) {
                 notice.at = notice.at.plus_seconds(1);
             }

@@ -212,7 +212,7 @@ async fn an_old_backup_without_a_position_is_restored_only_on_a_new_machine() {
     pair.publish(&one, "1.0.0").await.expect("published");
     let bucket = one.event_loop.lease.as_ref().expect("it has a bucket").bucket.clone();
     pair.stop("one", one).await;
-    // The same metadata, as an earlier run of 0.1.0 wrote it. Only the rows may be older.
+    // This backup of 0.1.0 has the current metadata, and rows that may be older.
     let key = backup::BackupKey::open(&pair.directory("one"), false).expect("the first start makes it");
     let mut old: Value = key.decrypt(&pair.store.file(BACKUP_PATH).expect("written")).expect("its own");
     old.as_object_mut().and_then(|fields| fields.remove("position")).expect("it has one");
