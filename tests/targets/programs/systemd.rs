@@ -184,7 +184,9 @@ fn a_unit_that_systemd_has_given_up_starts_again_with_the_release_before() {
     site.until_installed("1.0.0");
     site.publish("1.1.0", "exit 1");
     let reason = site.until_rolled_back("1.0.0", "1.1.0");
-    assert!(reason.contains(APP), "{reason}");
+    // The first check sees the unit ended, restarted or given up, depending on when systemd acts.
+    let faults = ["ended with status 1", "crashed", "is "];
+    assert!(faults.iter().any(|fault| reason.contains(&format!("{APP} {fault}"))), "{reason}");
     machine.until(APP, "ActiveState", "active");
     assert_eq!(machine.property(APP, "NRestarts"), "0", "it was started anew");
     site.until_started(&["1.0.0", "1.1.0", "1.0.0"]);
