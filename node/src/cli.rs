@@ -11,7 +11,7 @@ use clap::{Args, ColorChoice, CommandFactory as _, FromArgMatches as _, Parser, 
 use updraft_protocol::tuf::RoleName;
 
 use crate::config::{ConfigLayer, default_data_dir};
-use crate::control::members::{RevokeRequest, TicketRequest, TokenRequest};
+use crate::control::members::{RevokeRequest, TokenRequest};
 use crate::telemetry::{self, BackgroundWriter};
 
 mod api;
@@ -45,6 +45,7 @@ mod peers;
 mod progress;
 mod publish;
 mod publisher;
+mod recover;
 mod release_spec;
 mod releases;
 mod reload;
@@ -129,8 +130,8 @@ pub(crate) enum CliCommand {
     /// Set up this machine: write the configuration and start the service (as root)
     #[command(subcommand)]
     Setup(setup::SetupCommand),
-    /// Print a ticket to enrol machines (at a seed, running or not)
-    Ticket(TicketRequest),
+    /// Print a ticket to enrol machines, list who has access, or change terms (at a seed, running or not)
+    Ticket(members::TicketArgs),
     /// Revoke machines, a ticket or a token (at a seed, running or not, or at any machine with a key)
     Revoke(RevokeRequest),
     /// Print an access token for an HTTP client or a device (at a seed, running or not)
@@ -193,6 +194,8 @@ pub(crate) enum CliCommand {
     /// Generate, list, export, rotate and revoke signing keys
     #[command(subcommand)]
     Key(key::KeyCommand),
+    /// Lock out the thief of a seed: replace its keys and identity (at a stopped seed)
+    Recover(recover::RecoverArgs),
     /// Change the repository's keys in a signing ceremony
     #[command(subcommand)]
     Root(ceremony::CeremonyCommand),
@@ -263,7 +266,7 @@ fn dispatch(cli: Cli, output: &mut Output) -> Result<ExitCode, CommandError> {
         CliCommand::Seed(args) => seed::run(args, &global, output),
         CliCommand::Peer(args) => peer::run(args, &global, output),
         CliCommand::Setup(command) => setup::run(command, &global, output),
-        CliCommand::Ticket(request) => members::ticket(request, &global, output),
+        CliCommand::Ticket(args) => members::ticket(args, &global, output),
         CliCommand::Revoke(request) => members::revoke(request, &global, output),
         CliCommand::Token(request) => members::token(request, &global, output),
         CliCommand::Guests(command) => members::guests(&command, &global, output),
@@ -292,6 +295,7 @@ fn dispatch(cli: Cli, output: &mut Output) -> Result<ExitCode, CommandError> {
         CliCommand::History(args) => history::run(args, &global, output),
         CliCommand::Events(args) => events::run(&args, &global, output),
         CliCommand::Key(command) => key::run(command, &global, output),
+        CliCommand::Recover(args) => recover::run(args, &global, output),
         CliCommand::Root(command) => ceremony::run(command, RoleName::root(), &global, output),
         CliCommand::Targets(command) => ceremony::run(command, RoleName::targets(), &global, output),
         CliCommand::Doctor(args) => doctor::run(&args, &global, output),

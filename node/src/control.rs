@@ -14,6 +14,7 @@ pub mod fleet;
 pub mod gc;
 pub mod members;
 pub mod messages;
+pub mod register;
 pub(crate) mod reply;
 pub mod results;
 pub mod routes;

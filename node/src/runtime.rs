@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::ControlMessage;
 
+pub(crate) use self::access::recovery::RecoveryReport;
 use self::api::calls;
 use self::api::http_backend::HttpBackend;
 use self::event_loop::{EventLoop, LoopStep};

@@ -267,7 +267,8 @@ pub(crate) fn spawn(
     let keypair = &config.identity.keypair;
     let own_addresses = OwnAddresses::default();
     let max_connections = behaviour::max_connections(config.max_peers);
-    let admission = AdmissionControl::new(keypair.public().to_peer_id(), Arc::clone(&config.private_keys));
+    let admission =
+        AdmissionControl::new(keypair.public().to_peer_id(), Arc::clone(&config.private_keys), inputs.clone());
     let transport = transport::build(keypair, max_connections, &counters, own_addresses.clone(), &admission);
     let transport = transport.map_err(SwarmError::Transport)?;
     let behaviour = behaviour::Behaviour::new(config, keypair.public().to_peer_id())?;

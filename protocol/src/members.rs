@@ -7,25 +7,30 @@
 mod access_list;
 mod admission;
 mod brake;
+mod entitlement;
+pub mod legacy;
+mod overrides;
 mod revoked;
 mod signed;
+mod ticket_secret;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use data_encoding::HEXLOWER;
-use ring::hmac;
 use serde::{Deserialize, Serialize};
 
 pub use self::access_list::{AccessHash, AccessHashes, AccessList, InvalidAccessHashes, MAX_ACCESS_HASHES};
-pub use self::admission::{AdmissionPolicy, EnrolmentRegister, Member, PrivateKeys};
+pub use self::admission::{AdmissionPolicy, EnrolmentRegister, Member, PrivateKeys, TicketRule};
 pub use self::brake::{BRAKE_TTL_S, ChannelBrake};
+pub use self::entitlement::Entitlement;
+pub use self::overrides::MachineOverrides;
 pub use self::revoked::{Revocation, RevocationTarget, Revoked, TicketRevocations};
 pub use self::signed::Signed;
+pub use self::ticket_secret::{TicketProof, TicketSalt, TicketSecret};
 use crate::canonical::is_default;
 use crate::digest::Digest;
 use crate::key::{PublicKey, SigningKey};
-use crate::names::Product;
-use crate::node_status::Label;
+use crate::names::{Channel, Product};
+use crate::node_status::{Label, Labels};
 use crate::peer::PeerId;
 use crate::time::UtcTime;
 
@@ -35,6 +40,13 @@ pub const GRANT_LIFETIME_S: i64 = 365 * 86_400;
 pub const MAX_CREDENTIAL_BYTES: usize = 16 * 1024;
 /// The name of tickets that were given none.
 pub const DEFAULT_TICKET: &str = "default";
+/// Number of replaced keys of the role `members` by which a seed still recognises its machines.
+pub const MAX_FORMER_KEYS: usize = 4;
+
+/// The product that updates Updraft itself.
+fn own_product() -> Product {
+    "updraft".parse().expect("a valid name")
+}
 
 /// The role of a node in its repository.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
@@ -53,6 +65,30 @@ impl MemberRole {
     /// Whether two nodes may know of each other. A guest could be anybody, and learns no address of a member.
     pub fn meets(self, other: Self) -> bool {
         self == other || self == Self::Seed || other == Self::Seed
+    }
+}
+
+/// The say that the holder of a ticket has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum TicketRole {
+    /// A machine of the operator's own fleet. It votes on rollouts, and takes turns.
+    #[default]
+    Machine,
+    /// A machine of a customer. All machines of the ticket have one vote, take no turns, and cannot label themselves.
+    Customer,
+    /// An operator who may query the seed.
+    Watch,
+    /// An operator who may also control rollouts.
+    Rollout,
+}
+
+crate::display_as_in_json!(TicketRole);
+
+impl TicketRole {
+    /// Whether the ticket is for a person or a pipeline, and has no vote.
+    pub fn is_operator(self) -> bool {
+        self >= Self::Watch
     }
 }
 
@@ -79,22 +115,46 @@ pub struct TicketClaims {
     /// A random number, in a ticket for one machine.
     #[serde(rename = "o", default, skip_serializing_if = "Option::is_none")]
     pub once: Option<u64>,
+    /// The only channels of those products that are limited to some.
+    #[serde(rename = "c", default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub channels: BTreeMap<Product, BTreeSet<Channel>>,
+    /// The ticket admits no further machine while this many have a ticket of its name.
+    #[serde(rename = "k", default, skip_serializing_if = "Option::is_none")]
+    pub max_machines: Option<u32>,
+    /// Labels that take precedence over a machine's own.
+    #[serde(rename = "l", default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: Labels,
+    #[serde(rename = "r", default, skip_serializing_if = "is_default")]
+    pub role: TicketRole,
+    /// The [`Self::id`] of the ticket, if the seed has changed its claims.
+    #[serde(rename = "d", default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<u64>,
 }
 
 impl TicketClaims {
     /// A ticket without limits.
     pub fn new(ticket: Label, number: u32) -> Self {
-        Self { ticket, number, products: BTreeSet::new(), until: None, member_for_s: None, once: None }
+        let (products, until, member_for_s, once, channels, max_machines, labels, role, origin) = Default::default();
+        Self { ticket, number, products, until, member_for_s, once, channels, max_machines, labels, role, origin }
+    }
+
+    /// Identifies the ticket: a hash of the claims with which it was issued.
+    pub fn id(&self) -> u64 {
+        self.origin.unwrap_or_else(|| Digest::of(&serde_json::to_vec(self).expect("plain data")).prefix_u64())
     }
 
     pub fn is_over(&self, now: UtcTime) -> bool {
         self.until.is_some_and(|until| until <= now)
     }
 
-    /// The products that a machine with these claims fetches; empty for all. Updraft itself is always among them.
-    pub fn machine_products(&self) -> BTreeSet<Product> {
-        let itself = "updraft".parse().ok().filter(|_| !self.products.is_empty());
-        self.products.iter().cloned().chain(itself).collect()
+    /// The releases that a machine with these claims may fetch. Updraft itself is always among them.
+    pub fn entitlement(&self) -> Entitlement {
+        if self.products.is_empty() {
+            return Entitlement::All;
+        }
+        let with_channels =
+            |product: Product| (product.clone(), self.channels.get(&product).cloned().unwrap_or_default());
+        Entitlement::Only(self.products.iter().cloned().chain([own_product()]).map(with_channels).collect())
     }
 
     /// Whether these claims name a product, or all.
@@ -148,6 +208,11 @@ impl Grant {
         Self { role, claims, expires, serial: 0 }
     }
 
+    /// The grant that a seed gives itself. With the highest number, it does not end with a ticket called `seed`.
+    pub fn of_seed(now: UtcTime) -> Self {
+        Self::new(MemberRole::Seed, TicketClaims::new("seed".parse().expect("a valid name"), u32::MAX), now)
+    }
+
     /// The renewal of this grant, if one is due.
     pub fn renewed(&self, now: UtcTime) -> Option<Self> {
         let next = Self { serial: self.serial, ..Self::new(self.role, self.claims.clone(), now) };
@@ -169,60 +234,6 @@ impl Grant {
     }
 }
 
-/// The part of a ticket with which its holder enrols.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TicketSecret {
-    /// [`TicketClaims`] in JSON, as they were signed.
-    pub claims: String,
-    /// Derived from a signature of the claims, so that a seed need not store its tickets, and nobody can change the
-    /// claims.
-    pub secret: [u8; 32],
-}
-
-fn secret(claims: &str, repository: &Digest, key: &SigningKey) -> [u8; 32] {
-    let signature = key.sign(format!("updraft ticket {repository} {claims}").as_bytes());
-    *Digest::of(&signature).as_bytes()
-}
-
-impl TicketSecret {
-    pub fn new(claims: &TicketClaims, repository: &Digest, key: &SigningKey) -> Self {
-        let claims = serde_json::to_string(claims).expect("plain data");
-        Self { secret: secret(&claims, repository, key), claims }
-    }
-
-    /// The claims; `None` if this version cannot read them.
-    pub fn claims(&self) -> Option<TicketClaims> {
-        serde_json::from_str(&self.claims).ok()
-    }
-
-    /// The proof that `peer` holds the ticket, without its secret.
-    pub fn claim(&self, peer: &PeerId) -> TicketProof {
-        let key = hmac::Key::new(hmac::HMAC_SHA256, &self.secret);
-        let proof = HEXLOWER.encode(hmac::sign(&key, peer.as_bytes()).as_ref());
-        TicketProof { claims: self.claims.clone(), proof }
-    }
-}
-
-/// The proof of a ticket, which a machine sends to a seed in place of the secret.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TicketProof {
-    #[serde(rename = "terms")]
-    claims: String,
-    proof: String,
-}
-
-impl TicketProof {
-    /// The claims of the ticket that `peer` holds; `None` unless one of `keys` has issued it.
-    pub fn open(&self, peer: &PeerId, repository: &Digest, keys: &[SigningKey]) -> Option<TicketClaims> {
-        let proof = HEXLOWER.decode(self.proof.as_bytes()).ok()?;
-        let is_made_by = |key: &SigningKey| {
-            let key = hmac::Key::new(hmac::HMAC_SHA256, &secret(&self.claims, repository, key));
-            hmac::verify(&key, peer.as_bytes(), &proof).is_ok()
-        };
-        keys.iter().any(is_made_by).then(|| serde_json::from_str(&self.claims).ok())?
-    }
-}
-
 /// The first message of the admission handshake. That of a guest is empty.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Credential {
@@ -231,6 +242,13 @@ pub struct Credential {
     pub grant: Option<Signed>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub claim: Option<TicketProof>,
+    /// The name of a machine that shows a ticket, so that an operator recognises it if it is refused.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<Label>,
+    /// A seed's grants of replaced keys. With them, a seed with a new identity can bring its metadata to machines that
+    /// have missed the rotation.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former_grants: Vec<Signed>,
 }
 
 /// The response in the admission handshake.
@@ -249,9 +267,11 @@ pub enum Refusal {
     Revoked,
     #[error("this machine was away for so long that its membership has expired; give it a new ticket")]
     Expired,
-    #[error("the ticket is closed; ask for a new one (`updraft ticket` at the seed)")]
+    #[error("the ticket is closed or has expired; ask for a new one, or for `updraft fleet admit` at the seed")]
     TicketClosed,
-    #[error("the ticket is for one machine, and another one has used it; ask for a new one")]
+    #[error(
+        "the ticket has all the machines that it is for; ask for a new one, or for `updraft fleet admit` at the seed"
+    )]
     TicketUsed,
     #[error(
         "the seed has just started, and admits no new machine before it knows whether tickets were closed meanwhile"
@@ -260,7 +280,9 @@ pub enum Refusal {
     #[error("guests get updates from the seed and from each other")]
     IsGuest,
     #[serde(other)]
-    #[error("the other node does not know this one: it belongs to another repository, or the ticket is not valid")]
+    #[error(
+        "the other node does not know this one: it belongs to another repository, or the ticket is not valid; `updraft fleet admit` at the seed lists the machines that it can admit"
+    )]
     Unknown,
 }
 
@@ -332,15 +354,20 @@ mod tests {
     #[test]
     fn a_ticket_lets_in_whoever_holds_it_and_nobody_can_change_its_terms() {
         let (key, repository, me) = (SigningKey::from_seed([1; 32]), Digest::of(b"repository"), peer(1));
-        let pass = TicketSecret::new(&TicketClaims { once: Some(7), ..claims() }, &repository, &key);
+        let pass = TicketSecret::new(&TicketClaims { once: Some(7), ..claims() }, None, &repository, &key);
         let claim = pass.claim(&me);
         let open = |claim: &TicketProof, peer: &PeerId, seed: u8| {
-            claim.open(peer, &repository, &[SigningKey::from_seed([9; 32]), SigningKey::from_seed([seed; 32])])
+            claim.open(
+                peer,
+                &repository,
+                &[SigningKey::from_seed([9; 32]), SigningKey::from_seed([seed; 32])],
+                &BTreeMap::new(),
+            )
         };
         assert_eq!(open(&claim, &me, 1), pass.claims());
         assert_eq!(open(&claim, &peer(2), 1), None);
         assert_eq!(open(&claim, &me, 2), None);
-        let more = TicketProof { claims: claim.claims.replace('7', "8"), ..claim };
+        let more = TicketSecret { claims: pass.claims.replace('7', "8"), ..pass }.claim(&me);
         assert_eq!(open(&more, &me, 1), None);
     }
 

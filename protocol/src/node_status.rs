@@ -78,6 +78,9 @@ pub struct NodeStatus {
     /// The platform whose builds the node installs; `None` from a node with 0.1.0.
     #[serde(default, skip_serializing_if = "is_default")]
     pub platform: Option<Platform>,
+    /// The revision of the [overrides](crate::members::MachineOverrides) that the machine has applied.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub revision: u32,
     /// The closed gates that block pending updates, one per product: the gate that will open last. At most
     /// [`MAX_CLOSED_GATES`](crate::limits::MAX_CLOSED_GATES) entries.
     pub closed: Vec<ClosedGate>,

@@ -175,6 +175,8 @@ pub enum ControlMessage {
     },
     /// A seed renews the receiver's membership: this [`Grant`](crate::members::Grant) replaces the previous one.
     Grant(Signed),
+    /// A seed's overrides for the receiver. They replace the previous ones.
+    Overrides(Box<crate::members::MachineOverrides>),
     /// Signed [revocations](crate::members::Revocation), at most [`MAX_REVOCATIONS`](crate::limits::MAX_REVOCATIONS).
     Revoked(Vec<Signed>),
     /// A signed [`ChannelBrake`](crate::members::ChannelBrake).

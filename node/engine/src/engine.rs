@@ -60,6 +60,7 @@ mod views;
 
 pub use self::downloads::retention::InventoryEntry;
 pub use self::downloads::web_seeds::WebSeedView;
+pub use self::members::terms_text;
 pub use self::pushes::PushReadiness;
 pub use self::trust::signing::SigningReadiness;
 pub use self::views::{PeerView, UpdateClient};
@@ -370,7 +371,9 @@ impl Engine {
         self.windows = settings.maintenance.of_node(self.config.me.as_bytes());
         self.fetch.set_budget(settings.egress_budget_percent);
         self.limits.replace(settings.limits.clone());
+        let labels = settings.labels.clone();
         self.config.settings = settings;
+        self.set_own_labels(labels);
         self.apply_limits(now);
     }
 
@@ -379,8 +382,10 @@ impl Engine {
         self.retention.pins.extend(saved.pins);
         self.add_damaged(saved.damaged);
         self.fleet.registry.restore(saved.nodes, now.wall);
+        self.restore_tickets(saved.tickets);
+        self.restore_overrides(saved.overrides);
         self.forget_revoked();
-        if saved.is_copy {
+        if saved.is_copy || self.is_recovered_copy() {
             self.mark_restored(now);
         }
         self.turns.granted = saved.turns;

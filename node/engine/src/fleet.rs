@@ -6,6 +6,6 @@ pub mod devices;
 pub mod impact;
 pub(crate) mod listener_uptime;
 pub mod machine_status;
-pub(crate) mod registry;
+pub mod registry;
 pub mod rollout_summary;
 pub mod tally;

@@ -18,6 +18,7 @@ mod patch_step;
 mod progress;
 mod push;
 mod refusal;
+mod register;
 #[cfg(test)]
 pub(crate) mod samples;
 pub mod scope;
@@ -51,6 +52,7 @@ pub use self::patch_step::PatchStep;
 pub use self::progress::RolloutProgress;
 pub use self::push::{PushEffect, PushInput, PushedRole, SignOutcome};
 pub use self::refusal::CommandRefusal;
+pub use self::register::{MachineChange, TicketChange, TicketRecord, TicketState, WaitingMachine};
 pub use self::settings::{BandwidthLimits, LiveSettings, MaintenanceSchedule, RateCaps};
 pub use self::turn::TurnRecord;
 pub(crate) use self::wall_timer::WallTimer;

@@ -6,17 +6,19 @@ use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use updraft_protocol::time::UtcTime;
 
 use super::error::CommandError;
 use super::output::Output;
 use super::progress::ProgressDisplay;
 use super::run_node::block_on;
+use crate::config::bucket::BucketOrOff;
 use crate::config::{self, ConfigLayer};
 use crate::control::client::{ApiClient, ClientError, decode};
 use crate::control::messages::{ApiRequest, ResponseLine};
 use crate::platform::access;
 use crate::publisher::keys::PassphraseProvider;
-use crate::runtime::{RunningNode, start_offline};
+use crate::runtime::{RecoveryReport, RunningNode, start_offline};
 
 /// A response of the local API, and whether it came from a temporary offline node.
 #[derive(Debug)]
@@ -80,6 +82,22 @@ pub(super) fn call_offline(
             node.stop();
             node.stopped().await;
             response
+        })
+    })
+}
+
+/// Prepares the stopped seed in `data_dir` for a recovery. It leaves its bucket, whose backup the thief can read.
+pub(super) fn recover(data_dir: &Path, since: UtcTime) -> Result<RecoveryReport, CommandError> {
+    let (data_dir, bucket) = (data_dir.to_owned(), Some(BucketOrOff(None)));
+    let config =
+        config::load(ConfigLayer { data_dir: Some(data_dir.clone()), bucket, ..ConfigLayer::default() })?.config;
+    access::as_owner(&data_dir, || {
+        block_on(async {
+            let node = start_offline(config).await?;
+            let report = node.recover(since).await;
+            node.stop();
+            node.stopped().await;
+            Ok(report?)
         })
     })
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-use clap::{Args, Subcommand};
+use clap::Args;
 use updraft_protocol::node_status::Label;
 
 use super::output::{Painter, Style, printable};
@@ -15,30 +15,15 @@ use crate::control::fleet::{
 };
 use crate::control::messages::ApiRequest;
 
+mod machine;
+
 #[derive(Debug, Args)]
 pub(crate) struct FleetArgs {
     #[command(flatten)]
     request: FleetRequest,
     /// The subcommand; lists the machines by default
     #[command(subcommand)]
-    command: Option<FleetCommand>,
-}
-
-#[derive(Debug, Subcommand)]
-pub(crate) enum FleetCommand {
-    /// Remove a decommissioned machine from the inventory; it is listed again if it reconnects
-    Forget {
-        /// The name of the machine, its id, or the last 8 characters of the id
-        #[arg(value_name = "MACHINE")]
-        node: String,
-    },
-    /// Unblock a rolling update: let the others of a group install although this machine is down or unhealthy, or does
-    /// not end its turn
-    EndTurn {
-        /// The name of the machine, its id, or the last 8 characters of the id
-        #[arg(value_name = "MACHINE")]
-        node: String,
-    },
+    command: Option<machine::MachineCommand>,
 }
 
 /// Maximum width of the table's column of labels, in characters. `--json` shows all labels.
@@ -48,20 +33,7 @@ const LABELS_WIDTH: usize = 32;
 pub(crate) fn run(args: &FleetArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let data_dir = global.data_dir()?;
     if let Some(command) = &args.command {
-        let (node, request, done) = match command {
-            FleetCommand::Forget { node } => {
-                let done = "is no longer listed; to deny it access, use `updraft revoke`";
-                (node, ApiRequest::ForgetNode { node: node.clone() }, done)
-            }
-            FleetCommand::EndTurn { node } => (
-                node,
-                ApiRequest::EndTurn { node: node.clone() },
-                "no longer counts as unavailable: the rolling update continues",
-            ),
-        };
-        let view: FleetView = api::call(&data_dir, &request, output)?;
-        output.print(&view, |_, _| format!("{} {done}\n", printable(node)))?;
-        return Ok(ExitCode::Ok);
+        return machine::run(command, &data_dir, output);
     }
     let view = all_pages(&args.request, |page| api::call(&data_dir, &ApiRequest::Fleet(page), output))?;
     output.print(&view, |view, painter| render(view, args.request.outdated, painter))?;
@@ -161,7 +133,8 @@ fn render_nodes(view: &FleetView, painter: Painter) -> String {
         "REASON",
     ]);
     for node in &view.nodes {
-        let name = node.name.as_ref().map(ToString::to_string).unwrap_or_default();
+        let claim = node.claimed_name.as_ref().map(|claimed| format!(" (calls itself {claimed})")).unwrap_or_default();
+        let name = format!("{}{claim}", node.name.as_ref().map_or("", Label::as_str));
         let labels: Vec<String> = node.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
         let agent = node.agent.as_ref().map_or("", Label::as_str).trim_start_matches("updraft/");
         let ticket = node.ticket.as_ref().map(ToString::to_string).unwrap_or_default();

@@ -1,12 +1,14 @@
 //! `updraft ticket`, `token`, `guests` and `revoke`: enrolment and revocation.
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 
-use super::output::printable;
+use super::output::{Painter, printable};
 use super::publisher::open_key;
+use super::table::{Cell, Table};
 use super::{CommandError, ExitCode, GlobalArgs, Output, absolute, api};
-use crate::control::members::{GuestsRequest, RevokeRequest, TicketRequest, TokenRequest};
+use crate::control::members::{GuestsRequest, RevokeRequest, TicketChangeRequest, TicketRequest, TokenRequest};
 use crate::control::messages::ApiRequest;
+use crate::control::register::TicketsView;
 use crate::control::results::{ClosedTicket, GuestsView, RevokeView, TicketView, TokenView};
 
 /// Maximum number of revoked machines that are listed by name.
@@ -21,12 +23,67 @@ pub(crate) enum GuestsCommand {
     Off,
 }
 
-/// Prints a ticket alone on stdout, so that it can go straight into a file or a variable.
-pub(crate) fn ticket(
+#[derive(Debug, Args)]
+pub(crate) struct TicketArgs {
+    /// List all tickets and tokens with their terms and machines, and make none
+    #[arg(long, conflicts_with = "TicketRequest")]
+    list: bool,
+    #[command(flatten)]
     request: TicketRequest,
-    global: &GlobalArgs,
-    output: &mut Output,
-) -> Result<ExitCode, CommandError> {
+    /// The subcommand; prints a ticket by default
+    #[command(subcommand)]
+    command: Option<TicketCommand>,
+}
+
+#[derive(Debug, Subcommand)]
+enum TicketCommand {
+    /// Change the terms of a ticket. Its text stays valid, and its machines get the new terms without a visit
+    Set(TicketChangeRequest),
+}
+
+pub(crate) fn ticket(args: TicketArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
+    let data_dir = global.data_dir()?;
+    let mut call = |request| {
+        api::call_or_start::<TicketsView>(&data_dir, request, Vec::new(), output).map(|response| response.view)
+    };
+    let view = match args.command {
+        Some(TicketCommand::Set(_)) if args.request != TicketRequest::default() => {
+            return Err(CommandError::usage("the new terms belong after `set NAME`"));
+        }
+        Some(TicketCommand::Set(request)) => call(ApiRequest::ChangeTicket(request))?,
+        None if args.list => {
+            let mut view = call(ApiRequest::Tickets { offset: 0 })?;
+            while view.tickets.len() < view.total {
+                let page = call(ApiRequest::Tickets { offset: view.tickets.len() })?;
+                view.total = page.total;
+                view.tickets.extend(page.tickets);
+            }
+            view
+        }
+        None => return print_ticket(args.request, global, output),
+    };
+    output.print(&view, render_tickets)?;
+    if view.tickets.is_empty() {
+        output.note("this seed knows no ticket; one that Updraft 0.1.0 has made is listed once a machine has used it");
+    }
+    Ok(ExitCode::Ok)
+}
+
+fn render_tickets(view: &TicketsView, painter: Painter) -> String {
+    let mut table = Table::new(&["NAME", "KIND", "STATE", "MACHINES", "WAITING", "MADE", "BY", "TERMS"]);
+    for row in &view.tickets {
+        let kind = if row.is_token { "token" } else { "ticket" };
+        let count = |count: u64| Cell::number(if row.is_token { String::new() } else { count.to_string() });
+        let made = row.issued_at.map(|at| at.to_string()).unwrap_or_default();
+        let [name, kind, state] = [row.name.as_str(), kind, &row.state.to_string()].map(Cell::new);
+        let [made, by, terms] = [&made, row.issued_by.as_deref().unwrap_or_default(), &row.terms].map(Cell::new);
+        table.row(vec![name, kind, state, count(row.machines), count(row.waiting), made, by, terms]);
+    }
+    table.render(painter)
+}
+
+/// Prints a ticket alone on stdout, so that it can go straight into a file or a variable.
+fn print_ticket(request: TicketRequest, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let request = ApiRequest::Ticket(request);
     let view: TicketView = api::call_or_start(&global.data_dir()?, request, Vec::new(), output)?.view;
     output.print(&view, |view, _| format!("{}\n", view.ticket))?;

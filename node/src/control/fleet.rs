@@ -167,6 +167,9 @@ pub struct PausedRow {
 pub struct FleetNode {
     pub peer_id: PeerId,
     pub name: Option<Label>,
+    /// The name that the node reports, if the seed has another one for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub claimed_name: Option<Label>,
     pub labels: Labels,
     /// The version of Updraft that the node runs.
     pub agent: Option<Label>,
@@ -186,7 +189,7 @@ pub struct FleetNode {
     /// The most urgent state among the node's products. `None` if nothing is installed.
     pub state: Option<MachineState>,
     /// The time since which the node has a vote in halting a rollout: its failure reports count towards an automatic
-    /// halt. `None` if the node has no vote yet.
+    /// halt. `None` if it installs nothing.
     pub may_vote_since: Option<UtcTime>,
     pub products: Vec<FleetProduct>,
 }

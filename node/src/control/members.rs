@@ -1,14 +1,18 @@
 //! Requests for enrolment and revocation. The field comments are the help of the commands.
 
+use std::fmt;
 use std::num::NonZeroU32;
 use std::path::PathBuf;
+use std::str::FromStr;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use serde::{Deserialize, Serialize};
-use updraft_protocol::names::Product;
-use updraft_protocol::node_status::Label;
+use updraft_protocol::members::TicketRole;
+use updraft_protocol::names::{Channel, InvalidName, Product};
+use updraft_protocol::node_status::{Label, parse_label};
 use updraft_protocol::units::parse_duration;
 
+use super::fleet::parse_variant;
 use crate::config::address::check_dialable;
 use crate::config::web_seed::WebSeedUrl;
 
@@ -21,9 +25,9 @@ pub struct TicketRequest {
     /// [default: default]
     #[arg(long, value_name = "NAME")]
     pub name: Option<Label>,
-    /// Limit the enrolled machines to this product; repeatable [default: all products]
-    #[arg(long = "only", value_name = "PRODUCT")]
-    pub products: Vec<Product>,
+    /// Limit the enrolled machines to this product, or to one of its channels; repeatable [default: all products]
+    #[arg(long = "only", value_name = "PRODUCT[:CHANNEL]")]
+    pub products: Vec<ProductScope>,
     /// Expire the ticket after this time, such as 30d or 1y; its machines then get no more updates
     #[arg(long = "for", value_name = "TIME", value_parser = parse_lifetime)]
     pub valid_for_s: Option<NonZeroU32>,
@@ -33,8 +37,21 @@ pub struct TicketRequest {
     /// Single use: only one machine can enrol with the ticket
     #[arg(long)]
     pub once: bool,
+    /// Admit no further machine while N have a ticket of this name
+    #[arg(long = "machines", value_name = "N", requires = "name", conflicts_with = "once")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_machines: Option<NonZeroU32>,
+    /// Give the enrolled machines this label, in place of their own with that key; repeatable
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_pair)]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub labels: Vec<(Label, Label)>,
+    /// The say of the holder: machine (votes on rollouts), customer (one vote for all his machines; needs --machines),
+    /// watch (may query the seed with --join) or rollout (may also pause, promote and roll back) [default: machine]
+    #[arg(long, visible_alias = "may", value_name = "ROLE", requires = "name", value_parser = parse_variant::<TicketRole>)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub role: Option<TicketRole>,
     /// Print a public ticket for guests. The repository must admit them (`updraft guests on`)
-    #[arg(long, conflicts_with_all = ["name", "products", "valid_for_s", "member_for_s", "once"])]
+    #[arg(long, conflicts_with_all = ["name", "products", "valid_for_s", "member_for_s", "once", "labels"])]
     pub guest: bool,
     /// A multiaddress at which peers reach the seed; QUIC on the same port is added; repeatable [default: the seed's
     /// own addresses]
@@ -44,6 +61,87 @@ pub struct TicketRequest {
     /// seed's configuration]
     #[arg(long = "web-seed", value_name = "URL")]
     pub web_seeds: Vec<WebSeedUrl>,
+}
+
+/// A product, or one of its channels: `editor` or `editor:stable`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ProductScope {
+    pub product: Product,
+    pub channel: Option<Channel>,
+}
+
+impl FromStr for ProductScope {
+    type Err = InvalidName;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let (product, channel) =
+            text.split_once(':').map_or((text, None), |(product, channel)| (product, Some(channel)));
+        Ok(Self { product: product.parse()?, channel: channel.map(str::parse).transpose()? })
+    }
+}
+
+impl fmt::Display for ProductScope {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.product)?;
+        self.channel.iter().try_for_each(|channel| write!(f, ":{channel}"))
+    }
+}
+
+updraft_protocol::json_as_text!(ProductScope);
+
+/// New terms for all tickets of a name, and for their machines.
+#[derive(Debug, Clone, PartialEq, Eq, Args, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TicketChangeRequest {
+    /// The name of the ticket
+    #[arg(value_name = "NAME")]
+    pub name: Label,
+    /// Replace the products and channels; repeatable
+    #[arg(long = "only", value_name = "PRODUCT[:CHANNEL]")]
+    #[serde(default)]
+    pub products: Vec<ProductScope>,
+    /// Expire the ticket after this time from now, such as 30d or 1y
+    #[arg(long = "for", value_name = "TIME", value_parser = parse_lifetime)]
+    #[serde(default)]
+    pub valid_for_s: Option<NonZeroU32>,
+    /// Admit no further machine while N have a ticket of this name
+    #[arg(long = "machines", value_name = "N")]
+    #[serde(default)]
+    pub max_machines: Option<NonZeroU32>,
+    /// Replace the labels; repeatable
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_pair)]
+    #[serde(default)]
+    pub labels: Vec<(Label, Label)>,
+    /// Change the role: between machine and customer, or between watch and rollout
+    #[arg(long, visible_alias = "may", value_name = "ROLE", value_parser = parse_variant::<TicketRole>)]
+    #[serde(default)]
+    pub role: Option<TicketRole>,
+    /// Remove the term of this flag; repeatable
+    #[arg(long, value_name = "FLAG", value_enum)]
+    #[serde(default)]
+    pub unset: Vec<TicketTerm>,
+}
+
+/// A term that a ticket may lack.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum TicketTerm {
+    Only,
+    For,
+    Machines,
+    Label,
+}
+
+/// The refused machines to admit. A request that names none only lists them.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Args, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct AdmitRequest {
+    /// The id of a machine, its last 8 characters, or the name that it claims
+    #[arg(value_name = "MACHINE")]
+    pub machines: Vec<String>,
+    /// Admit all machines that wait with the ticket of this name
+    #[arg(long, value_name = "NAME")]
+    pub ticket: Option<Label>,
 }
 
 /// The products that everybody may fetch without a ticket.
@@ -120,6 +218,10 @@ pub struct TokenRequest {
     #[arg(long = "for", value_name = "TIME", value_parser = parse_lifetime)]
     #[serde(default)]
     pub valid_for_s: Option<NonZeroU32>,
+}
+
+fn parse_pair(text: &str) -> Result<(Label, Label), &'static str> {
+    parse_label(text).ok_or("write a label such as site=berlin")
 }
 
 fn parse_lifetime(text: &str) -> Result<NonZeroU32, String> {

@@ -16,7 +16,8 @@ pub use super::error::ErrorBody;
 pub(crate) use super::error::ErrorCode;
 use super::fleet::{FleetRequest, FleetView};
 use super::gc::GcView;
-use super::members::{GuestsRequest, RevokeRequest, TicketRequest, TokenRequest};
+use super::members::{AdmitRequest, GuestsRequest, RevokeRequest, TicketChangeRequest, TicketRequest, TokenRequest};
+use super::register::{AdmitView, MachineChange, MachineChangeView, TicketsView};
 use super::results::{
     ApplyView, FetchView, GuestsView, HoldView, InstallView, PublishView, RetireView, RevokeView, TestAlarmView,
     TicketView, TokenView, VerifyView,
@@ -114,6 +115,23 @@ pub enum ApiRequest {
     },
     /// Creates a join ticket. Returns `ApiResponse::Ticket`.
     Ticket(TicketRequest),
+    /// Lists the tickets and tokens. Only on a seed. Returns `ApiResponse::Tickets`.
+    Tickets {
+        /// The number of entries to skip, for pagination.
+        #[serde(default)]
+        offset: usize,
+    },
+    /// Changes the terms of a ticket. Only on a seed. Returns `ApiResponse::Tickets`.
+    ChangeTicket(TicketChangeRequest),
+    /// Admits refused machines, or lists them. Only on a seed. Returns `ApiResponse::Admit`.
+    Admit(AdmitRequest),
+    /// Renames, labels, holds or releases one machine, or lets it retry. Only on a seed. Returns
+    /// `ApiResponse::MachineChange`.
+    ChangeMachine {
+        /// The machine: its peer id, the last characters of that id, or its name.
+        node: String,
+        change: MachineChange,
+    },
     /// Revokes machines and tickets. Needs a seed, or a key of the role `members`. Returns `ApiResponse::Revoke`.
     Revoke(RevokeRequest),
     /// Creates a token. Only on a seed. Returns `ApiResponse::Token`.
@@ -246,6 +264,9 @@ pub(crate) enum ApiResponse {
     Hold(HoldView),
     History(HistoryView),
     Ticket(TicketView),
+    Tickets(TicketsView),
+    Admit(AdmitView),
+    MachineChange(MachineChangeView),
     Revoke(RevokeView),
     Token(TokenView),
     Guests(GuestsView),

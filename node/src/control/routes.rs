@@ -14,7 +14,7 @@ use super::messages::ApiRequest;
 
 /// All routes of the local API, as pairs of an HTTP method and the name of an [`ApiRequest`]. Read-only requests use
 /// `GET`.
-pub(crate) const ROUTES: [(&str, &str); 28] = [
+pub(crate) const ROUTES: [(&str, &str); 32] = [
     ("GET", "status"),
     ("GET", "peers"),
     ("GET", "releases"),
@@ -22,6 +22,7 @@ pub(crate) const ROUTES: [(&str, &str); 28] = [
     ("GET", "events"),
     ("GET", "channels"),
     ("GET", "fleet"),
+    ("GET", "tickets"),
     ("POST", "fetch"),
     ("POST", "install"),
     ("POST", "rollback"),
@@ -43,6 +44,9 @@ pub(crate) const ROUTES: [(&str, &str); 28] = [
     ("POST", "apply"),
     ("POST", "forget_node"),
     ("POST", "end_turn"),
+    ("POST", "change_ticket"),
+    ("POST", "admit"),
+    ("POST", "change_machine"),
 ];
 
 /// The path prefix before the name of a request.

@@ -11,12 +11,15 @@ use updraft_protocol::tuf::{RoleName, RoleSigners};
 use super::keys::{KeyStore, KeysError};
 use crate::common::lock::lock;
 
+type CachedKeys = (Vec<PublicKey>, Vec<SigningKey>);
+
 /// A cache of the private keys of the role `members`. Clones share it.
 #[derive(Debug, Clone)]
 pub(crate) struct MembersKeys {
     keys: KeyStore,
-    /// The public keys of the role `members`, and the matching private keys that are on this machine.
-    cache: Arc<Mutex<(Vec<PublicKey>, Vec<SigningKey>)>>,
+    /// The last two lists of public keys, each with the matching private keys that are on this machine. One is that of
+    /// the role, the other also has its former keys.
+    cache: Arc<Mutex<[CachedKeys; 2]>>,
 }
 
 impl MembersKeys {
@@ -27,7 +30,11 @@ impl MembersKeys {
     /// Returns the private keys on this machine that match the public keys in `role`. If there are none, the error
     /// names the missing keys.
     pub(crate) fn signing_keys(&self, role: &[PublicKey]) -> Result<Vec<SigningKey>, KeysError> {
-        let mut cache = lock(&self.cache);
+        let mut both = lock(&self.cache);
+        if both[0].0 != role {
+            both.swap(0, 1);
+        }
+        let cache = &mut both[0];
         // A missing key may have been imported meanwhile.
         if cache.0 != role || cache.1.is_empty() {
             let signers = RoleSigners { threshold: 1, keys: role.iter().map(|key| (key.id(), key.clone())).collect() };

@@ -2,4 +2,6 @@
 
 pub(super) mod admission;
 pub(super) mod members;
+pub(super) mod recovery;
+mod register;
 pub(super) mod ticket;

@@ -19,8 +19,8 @@ use tokio::sync::{Mutex, Notify, mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-pub(super) use self::backup::has_key;
 use self::backup::{BackupArchive, BackupKey, LeaderInfo, SeedBackup, versions};
+pub(super) use self::backup::{has_key, remove_key};
 pub(super) use self::election::open;
 use self::election::{POSITION_KEY, signed_set};
 pub(crate) use self::election::{import_key, stand_by, take_over};

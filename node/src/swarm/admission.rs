@@ -9,6 +9,7 @@ mod admitted;
 use std::error::Error;
 use std::future::poll_fn;
 use std::io;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -20,13 +21,15 @@ use libp2p::core::ConnectedPoint;
 use libp2p::core::muxing::{StreamMuxer, StreamMuxerBox, StreamMuxerExt as _, SubstreamBox};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use updraft_protocol::members::{AdmissionPolicy, Answer, Credential, MAX_CREDENTIAL_BYTES, Member, Refusal};
 
 use self::admitted::AdmittedPeers;
 use super::addresses::split_peer;
 use super::{KeyLookup, translate};
 use crate::common::lock::lock;
+use crate::engine::io::addresses::ip_of;
+use crate::engine::io::{SwarmInput, WaitingMachine};
 
 /// A failure to connect to a peer. If the admission handshake ended in a refusal by either side, `Error::source`
 /// returns that refusal.
@@ -52,11 +55,13 @@ pub(super) struct AdmissionControl {
     policy: watch::Sender<Option<Arc<AdmissionPolicy>>>,
     private_keys: KeyLookup,
     admitted: AdmittedPeers,
+    /// The engine's inputs, for the reports of refused machines.
+    inputs: mpsc::Sender<SwarmInput>,
 }
 
 impl AdmissionControl {
-    pub(super) fn new(local: PeerId, private_keys: KeyLookup) -> Self {
-        Self { local, policy: watch::Sender::new(None), private_keys, admitted: AdmittedPeers::default() }
+    pub(super) fn new(local: PeerId, private_keys: KeyLookup, inputs: mpsc::Sender<SwarmInput>) -> Self {
+        Self { local, policy: watch::Sender::new(None), private_keys, admitted: AdmittedPeers::default(), inputs }
     }
 
     /// Replaces the admission policy.
@@ -82,6 +87,7 @@ impl AdmissionControl {
         M::Substream: Send + 'static,
         M::Error: Send + Sync + 'static,
     {
+        let address = ip_of(&endpoint.get_remote_address().to_string());
         let (is_client, expected) = match endpoint {
             // Of two nodes that dial each other at the same moment, one takes the server's role.
             ConnectedPoint::Dialer { address, role_override, .. } => (role_override.is_dialer(), split_peer(address).1),
@@ -93,7 +99,7 @@ impl AdmissionControl {
             let member = if is_client {
                 self.run_client(&peer, &mut muxer).await?
             } else {
-                self.run_server(&peer, &mut muxer, on_admit).await?
+                self.run_server(&peer, address, &mut muxer, on_admit).await?
             };
             *lock(&entry) = Some(member);
         }
@@ -118,19 +124,27 @@ impl AdmissionControl {
     async fn run_server(
         &self,
         peer: &PeerId,
+        address: Option<IpAddr>,
         muxer: &mut StreamMuxerBox,
         on_admit: impl FnOnce() + Send,
     ) -> io::Result<Member> {
         let mut stream = next_stream(muxer, StreamMuxerBox::poll_inbound).await?;
         let credential: Credential = receive_message(&mut stream).await?;
         let policy = self.policy().await;
+        let id = translate::peer_to_protocol(peer);
         match self.verify(&policy, peer, &credential) {
             Ok(member) => {
                 on_admit();
-                send_message(&mut stream, &Answer::Welcome(policy.credential.clone())).await?;
+                send_message(&mut stream, &Answer::Welcome(policy.credential_for(&id, &credential))).await?;
                 Ok(member)
             }
             Err(refusal) => {
+                if let Some(machine) =
+                    WaitingMachine::of(&policy, &id, &credential, address, refusal, &*self.private_keys)
+                {
+                    // The machine tries again, so a full queue loses nothing.
+                    let _ = self.inputs.try_send(SwarmInput::Refused { peer: id, machine: Box::new(machine) });
+                }
                 // Unknown nodes get a refusal too, without details: to a node with a wrong ticket, silence would look
                 // like a lost connection.
                 send_message(&mut stream, &Answer::Refused(refusal)).await?;

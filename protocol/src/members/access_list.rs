@@ -31,6 +31,10 @@ pub struct AccessList {
     pub revoked: AccessHashes,
     /// The revocation notices that an operator has undone, so that they cannot be replayed.
     pub undone: AccessHashes,
+    /// The machines for which the seed has news, and that should connect to it
+    /// ([`MachineOverrides::outdated_hash`](super::MachineOverrides::outdated_hash)).
+    #[serde(skip_serializing_if = "crate::canonical::is_default")]
+    pub outdated: AccessHashes,
 }
 
 /// A truncated SHA-256 over a repository and a statement.

@@ -5,10 +5,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::{Credential, Grant, GrantSubject, MemberRole, Refusal, Revoked, Signed, TicketClaims};
+use super::{
+    Credential, Entitlement, Grant, GrantSubject, MAX_FORMER_KEYS, MemberRole, Refusal, Revoked, Signed, TicketClaims,
+    TicketSalt,
+};
 use crate::digest::Digest;
 use crate::key::{PublicKey, SigningKey};
-use crate::names::Product;
+use crate::node_status::Label;
 use crate::peer::PeerId;
 use crate::time::UtcTime;
 
@@ -35,15 +38,39 @@ pub struct AdmissionPolicy {
 }
 
 /// A seed's record of enrolments.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct EnrolmentRegister {
     /// Every enrolled machine, with the claims of its ticket.
     pub members: Arc<BTreeMap<PeerId, TicketClaims>>,
     /// The machine that has used each single-use ticket, by [`TicketClaims::once`]. It may be revoked or forgotten
     /// since.
     pub used: Arc<BTreeMap<u64, PeerId>>,
+    /// The number of machines with a ticket of each name.
+    pub counts: Arc<BTreeMap<Label, u64>>,
+    /// The tickets whose text does not say everything, by [`TicketClaims::id`].
+    pub rules: Arc<BTreeMap<u64, TicketRule>>,
+    /// The last keys that were replaced. They admit nobody, and only show who was a member.
+    pub former_keys: Vec<PublicKey>,
     /// Whether the seed knows all closed tickets. After a start, it must ask its peers first.
     pub is_up_to_date: bool,
+}
+
+/// The facts about a ticket that only its seed has.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TicketRule {
+    /// The claims that apply in place of those in the ticket's text.
+    pub claims: TicketClaims,
+    pub salt: Option<TicketSalt>,
+}
+
+impl EnrolmentRegister {
+    /// Whether a ticket has all its machines, and `peer` is none of them.
+    pub fn is_full(&self, peer: &PeerId, claims: &TicketClaims) -> bool {
+        let is_counted = self.members.get(peer).is_some_and(|known| known.ticket == claims.ticket);
+        let count = self.counts.get(&claims.ticket).copied().unwrap_or(0);
+        claims.once.and_then(|once| self.used.get(&once)).is_some_and(|user| user != peer)
+            || !is_counted && claims.max_machines.is_some_and(|max| count >= max.into())
+    }
 }
 
 /// An admitted node.
@@ -54,11 +81,14 @@ pub struct Member {
     pub grant: Option<Grant>,
     /// Whether the seed has yet to issue `grant`.
     pub is_new: bool,
+    /// The key that has signed `grant`, if the node has shown it. Once that key is replaced, the node gets no release.
+    pub signer: Option<PublicKey>,
 }
 
 impl Member {
-    fn new(role: MemberRole, grant: Option<Grant>, is_new: bool) -> Self {
-        Self { role, grant, is_new }
+    /// A node that was not admitted by the signature of a grant.
+    pub fn new(role: MemberRole, grant: Option<Grant>, is_new: bool) -> Self {
+        Self { role, grant, is_new, signer: None }
     }
 
     /// A seed that is admitted by its id alone.
@@ -93,31 +123,34 @@ impl AdmissionPolicy {
         if self.revoked.has_machine(peer) && !self.seeds.contains(peer) {
             return Err(Refusal::Revoked);
         }
-        let open = |signed| Grant::open(signed, GrantSubject::Machine(peer), &self.repository, &self.keys);
-        let grant = shown.grant.as_ref().and_then(open);
+        let (grant, signer) = self.open_grant(peer, shown, &self.keys).unzip();
         let is_ended = grant.as_ref().is_some_and(|grant| self.revoked.ends(&grant.claims));
         let redeemed = self.redeem(peer, shown, now, private_keys);
-        // A machine with another ticket gets the claims of that one.
-        let has_another = |grant: &Grant| matches!(&redeemed, Some(Ok(claims)) if *claims != grant.claims);
-        let is_valid = |grant: &&Grant| !is_ended && !grant.is_over(now) && !has_another(grant);
-        if let Some(grant) =
-            grant.as_ref().filter(is_valid).filter(|grant| !self.revoked.supersedes(peer, grant.serial))
-        {
-            return self.meets(Member::new(self.role_of(peer, grant), Some(grant.clone()), false));
+        let known = self.register.as_ref().and_then(|register| register.members.get(peer));
+        let known = known.filter(|claims| self.is_renewable(claims, now));
+        // A machine gets the claims of a new ticket. For the ticket that it has, the seed's record takes precedence.
+        let due = match &redeemed {
+            Some(Ok(claims)) => known.filter(|known| known.id() == claims.id()).or(Some(claims)),
+            _ => known,
+        };
+        let is_outdated = |grant: &Grant| {
+            // A restored seed may not know that the machine has changed its ticket.
+            let applies = |due: &TicketClaims| matches!(redeemed, Some(Ok(_))) || due.id() == grant.claims.id();
+            due.is_some_and(|due| *due != grant.claims && applies(due)) || self.revoked.supersedes(peer, grant.serial)
+        };
+        if let Some(grant) = grant.as_ref().filter(|grant| !is_ended && !grant.is_over(now) && !is_outdated(grant)) {
+            let role = self.role_of(peer, grant);
+            return self.meets(Member { role, grant: Some(grant.clone()), is_new: false, signer: signer.cloned() });
         }
         if self.seeds.contains(peer) {
             return Ok(Member::seed());
         }
-        let known = self.register.as_ref().and_then(|register| register.members.get(peer));
-        let claims = match (redeemed, known.filter(|claims| self.is_renewable(claims, now))) {
-            (Some(Ok(claims)), _) => Some(claims),
-            (_, Some(claims)) => Some(claims.clone()),
-            (Some(Err(refusal)), None) => return Err(refusal),
-            (None, None) => None,
-        };
-        if let Some(claims) = claims {
-            let grant = Grant::new(MemberRole::Member, claims, now);
+        if let Some(claims) = due {
+            let grant = Grant::new(MemberRole::Member, claims.clone(), now);
             return Ok(Member::new(MemberRole::Member, Some(grant), true));
+        }
+        if let Some(Err(refusal)) = redeemed {
+            return Err(refusal);
         }
         match grant {
             Some(_) if is_ended => Err(Refusal::Revoked),
@@ -125,6 +158,33 @@ impl AdmissionPolicy {
             None if self.admits_any_guest() => self.meets(Member::guest()),
             None => Err(Refusal::Unknown),
         }
+    }
+
+    /// The grant in a credential that one of `keys` has signed, with that key.
+    fn open_grant<'a>(
+        &self,
+        peer: &PeerId,
+        shown: &Credential,
+        keys: &'a [PublicKey],
+    ) -> Option<(Grant, &'a PublicKey)> {
+        let open = |signed| {
+            let subject = GrantSubject::Machine(peer);
+            keys.chunks(1).find_map(|key| Some((Grant::open(signed, subject, &self.repository, key)?, &key[0])))
+        };
+        shown.grant.iter().chain(shown.former_grants.iter().take(MAX_FORMER_KEYS)).find_map(open)
+    }
+
+    /// The claims of a refused machine that an operator may admit: it proves a ticket or a grant of this repository,
+    /// even one of a replaced key, and is not revoked. `None` on other nodes than a seed.
+    pub fn applicant(&self, peer: &PeerId, shown: &Credential, private_keys: PrivateKeys<'_>) -> Option<TicketClaims> {
+        let register = self.register.as_ref().filter(|register| register.is_up_to_date)?;
+        let keys = [&self.keys[..], &register.former_keys].concat();
+        let proof = shown.claim.as_ref();
+        let by_ticket =
+            proof.and_then(|proof| proof.open(peer, &self.repository, &private_keys(&keys), &register.rules));
+        let by_grant = || self.open_grant(peer, shown, &keys).filter(|(grant, _)| grant.role == MemberRole::Member);
+        let claims = by_ticket.or_else(|| Some(by_grant()?.0.claims))?;
+        (!claims.role.is_operator() && !self.revoked.is_revoked(peer, Some(&claims))).then_some(claims)
     }
 
     /// The role of a node with a valid grant. A seed that the access list does not name counts as a member, so that it
@@ -139,12 +199,21 @@ impl AdmissionPolicy {
         self.admits_guests || !self.revoked.list().guests.is_empty()
     }
 
-    /// The products that an admitted node may fetch; empty for all.
-    pub fn products_of(&self, member: &Member) -> BTreeSet<Product> {
+    /// Whether a node was admitted by the signature of a key that has been replaced since. A thief may have that key.
+    pub fn is_stale(&self, member: &Member) -> bool {
+        member.role != MemberRole::Seed && member.signer.as_ref().is_some_and(|signer| !self.keys.contains(signer))
+    }
+
+    /// The releases that an admitted node may fetch.
+    pub fn entitlement_of(&self, member: &Member) -> Entitlement {
+        let whole = |product: &_| (Clone::clone(product), BTreeSet::new());
         match &member.grant {
-            Some(grant) => grant.claims.machine_products(),
-            None if member.role == MemberRole::Guest && !self.admits_guests => self.revoked.list().guests.clone(),
-            None => BTreeSet::new(),
+            _ if self.is_stale(member) => Entitlement::NONE,
+            Some(grant) => grant.claims.entitlement(),
+            None if member.role == MemberRole::Guest && !self.admits_guests => {
+                Entitlement::Only(self.revoked.list().guests.iter().map(whole).collect())
+            }
+            None => Entitlement::All,
         }
     }
 
@@ -170,13 +239,12 @@ impl AdmissionPolicy {
         private_keys: PrivateKeys<'_>,
     ) -> Option<Result<TicketClaims, Refusal>> {
         let (register, claim) = (self.register.as_ref()?, shown.claim.as_ref()?);
-        let claims = claim.open(peer, &self.repository, &private_keys(&self.keys))?;
-        let user = claims.once.and_then(|once| register.used.get(&once));
+        let claims = claim.open(peer, &self.repository, &private_keys(&self.keys), &register.rules)?;
         Some(if !register.is_up_to_date {
             Err(Refusal::NotYet)
         } else if self.revoked.closes(&claims) || claims.is_over(now) {
             Err(Refusal::TicketClosed)
-        } else if user.is_some_and(|user| user != peer) {
+        } else if register.is_full(peer, &claims) {
             Err(Refusal::TicketUsed)
         } else {
             Ok(claims)
@@ -231,7 +299,7 @@ mod tests {
     /// A seed that let these machines in.
     fn register(members: &[(u8, TicketClaims)]) -> EnrolmentRegister {
         let members = members.iter().map(|(number, claims)| (peer(*number), claims.clone())).collect();
-        EnrolmentRegister { members: Arc::new(members), used: Arc::default(), is_up_to_date: true }
+        EnrolmentRegister { members: Arc::new(members), is_up_to_date: true, ..EnrolmentRegister::default() }
     }
 
     fn admit(policy: &AdmissionPolicy, number: u8, shown: &Credential, now: i64) -> Result<Member, Refusal> {
@@ -239,13 +307,13 @@ mod tests {
     }
 
     fn with_ticket(number: u8, claims: &TicketClaims) -> Credential {
-        let claim = TicketSecret::new(claims, &repository(), &key(1)).claim(&peer(number));
-        Credential { grant: None, claim: Some(claim) }
+        let claim = TicketSecret::new(claims, None, &repository(), &key(1)).claim(&peer(number));
+        Credential { claim: Some(claim), ..Credential::default() }
     }
 
     fn with_grant(number: u8, grant: &Grant, by: u8) -> Credential {
         let signed = grant.sign(GrantSubject::Machine(&peer(number)), &repository(), &key(by));
-        Credential { grant: Some(signed), claim: None }
+        Credential { grant: Some(signed), ..Credential::default() }
     }
 
     fn revoke(policy: &mut AdmissionPolicy, target: RevocationTarget) {

@@ -209,6 +209,10 @@ impl ControlMessage {
                 check_text(text, MAX_OUTCOME_TEXT_BYTES)
             }
             Self::Status(status) => check_status(status),
+            Self::Overrides(overrides) => {
+                require(overrides.labels.len() <= MAX_LABELS, "too many labels")?;
+                overrides.hold.iter().try_for_each(|reason| check_text(reason, MAX_OUTCOME_TEXT_BYTES))
+            }
             Self::Evidence { sha256 } => require(sha256.len() <= MAX_EVIDENCE, "too much evidence in one message"),
             Self::Revoked(signed) => require(signed.len() <= MAX_REVOCATIONS, "too many revocations in one message"),
             Self::Peers(peers) => {

@@ -86,6 +86,7 @@ fn message(body: &[u8]) -> bool {
         | ControlMessage::Goodbye { .. }
         | ControlMessage::IdentityInUse { .. }
         | ControlMessage::Grant(_)
+        | ControlMessage::Overrides(_)
         | ControlMessage::Brake(_)
         | ControlMessage::ArtifactKey { .. }
         | ControlMessage::AskTurn { .. }

@@ -77,7 +77,6 @@ fn machine(number: u32, now: UtcTime) -> (PeerId, NodeRecord) {
     let record = ProductRecord { runs: Some(semver::Version::new(1, 0, 0)), last: None, ..ProductRecord::default() };
     let node = NodeRecord {
         claims: Some(claims("default")),
-        may_vote_since: Some(now.plus_days(-1)),
         status: NodeStatus {
             platform: Some(Platform::any()),
             name: format!("till-{number}").parse().ok(),

@@ -2,7 +2,7 @@
 //!
 //! The rules are in [`updraft_protocol::members`]. The network shell applies them to new connections, by the [`AdmissionPolicy`]
 //! that this module gives it. `grants` issues and renews grants, `revocations` gossips notices, and `access_list` has
-//! the seed sign them into the metadata.
+//! the seed sign them into the metadata. `tickets`, `waiting` and `overrides` are the seed's register.
 //!
 //! Only signatures of a current key of the role `members` count. After a rotation, the seed gives new grants to the
 //! machines in its registry, and the access list keeps the revocations.
@@ -13,29 +13,30 @@ use std::sync::Arc;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::key::PublicKey;
 use updraft_protocol::members::{
-    AccessList, AdmissionPolicy, Credential, EnrolmentRegister, GRANT_LIFETIME_S, Grant, Member, MemberRole, Refusal,
-    Revoked, Signed, TicketClaims, TicketProof, TicketSecret,
+    AccessList, AdmissionPolicy, Credential, EnrolmentRegister, Entitlement, GRANT_LIFETIME_S, Grant, Member,
+    MemberRole, Refusal, Revoked, Signed, TicketClaims, TicketProof, TicketSecret,
 };
 use updraft_protocol::meta::MetaFile;
-use updraft_protocol::names::Product;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::ControlMessage;
 
 use self::revocations::NoticeSync;
+pub use self::tickets::terms_text;
 use super::Engine;
-use crate::io::{Effect, EventKind, MembershipRecord, Now, StoreEffect, SwarmEffect};
+use crate::io::{Effect, EventKind, MembershipRecord, Now, StoreEffect, SwarmEffect, WaitingMachine};
 use crate::peers::{PeerSession, peer_of};
 
 mod access_list;
 mod grants;
+mod overrides;
 mod revocations;
 #[cfg(test)]
 mod tests;
+mod tickets;
+mod waiting;
 
-/// Time after a key rotation at which older sessions end. By then, most members have new grants.
+/// Time after a key rotation at which older sessions end. Until then they carry the new metadata, and no release.
 const ROTATION_GRACE_MS: u64 = 60_000;
-/// Maximum time from the admission of a node to the start of its session.
-const MAX_HANDSHAKE_MS: u64 = 30_000;
 
 /// The membership state of a node.
 #[derive(Debug, Default)]
@@ -43,8 +44,17 @@ pub(super) struct Members {
     /// The keys that sign grants and notices: from the metadata, or from the ticket until there is metadata.
     keys: Vec<PublicKey>,
     admits_guests: bool,
-    /// The time of the last key rotation, until the older sessions have ended.
-    replaced_ms: Option<u64>,
+    /// The time of the last key rotation.
+    rotated_ms: u64,
+    /// On a seed: the last keys that were replaced, the number of all rotations, and its grants by those keys.
+    former_keys: Vec<PublicKey>,
+    key_generation: u32,
+    former_grants: Vec<Signed>,
+    /// [`MembershipRecord::recovered_generation`].
+    recovered_generation: Option<u32>,
+    tickets: tickets::TicketRegister,
+    waiting: BTreeMap<PeerId, WaitingMachine>,
+    overrides: overrides::OverrideState,
     /// The seeds of the access list, or of the ticket until there is a list.
     seeds: BTreeSet<PeerId>,
     /// The proof that this node has a ticket.
@@ -112,6 +122,16 @@ impl Engine {
         &self.members.keys
     }
 
+    /// On a seed: the last keys of the role `members` that were replaced.
+    pub fn former_keys(&self) -> &[PublicKey] {
+        &self.members.former_keys
+    }
+
+    /// The claims of this machine's grant, or of its ticket until it has one.
+    pub(super) fn own_claims(&self) -> Option<&TicketClaims> {
+        self.members.grant.as_ref().map(|grant| &grant.claims).or(self.members.ticket.as_ref())
+    }
+
     /// Whether guests may fetch some product, or all.
     pub fn admits_guests(&self) -> bool {
         self.members.admits_guests || !self.members.revoked.list().guests.is_empty()
@@ -122,53 +142,47 @@ impl Engine {
         &self.members.seeds
     }
 
-    /// The products that a neighbour may fetch; empty for all.
-    pub(super) fn products_of_peer(&self, peer: &PeerId) -> BTreeSet<Product> {
+    /// The releases that a neighbour may fetch.
+    pub(super) fn entitlement_of(&self, peer: &PeerId) -> Entitlement {
         let admitted = self.members.policy.as_ref().zip(self.peers.member(peer));
-        admitted.map(|(policy, member)| policy.products_of(member)).unwrap_or_default()
+        admitted.map(|(policy, member)| policy.entitlement_of(member)).unwrap_or_default()
     }
 
-    /// Whether an artifact or a patch belongs to one of the `allowed` products; empty allows all.
-    fn covers(&self, allowed: &BTreeSet<Product>, artifact: &Digest) -> bool {
-        let mut products = self.catalog.view().into_iter().flat_map(|view| view.products_of(artifact));
-        allowed.is_empty() || products.any(|product| allowed.contains(product))
+    fn permits(&self, entitlement: &Entitlement, file: &Digest) -> bool {
+        entitlement.permits_file(self.catalog.view().into_iter().flat_map(|view| view.owners_of(file)))
     }
 
     /// Whether a neighbour gets a file that it asks for. Everybody sees the metadata; a piece list belongs to its artifact.
     pub(super) fn may_have_file(&self, peer: &PeerId, file: &MetaFile) -> bool {
         let MetaFile::Manifest { sha256 } = file else { return true };
-        let Some(allowed) = Some(self.products_of_peer(peer)).filter(|allowed| !allowed.is_empty()) else {
-            return true;
-        };
+        let entitlement = self.entitlement_of(peer);
         let mut downloads = self.catalog.view().into_iter().flat_map(|view| view.downloads());
-        let download = downloads.find(|download| download.manifest.sha256 == *sha256);
-        download.is_some_and(|download| self.covers(&allowed, &download.sha256))
+        entitlement == Entitlement::All
+            || downloads
+                .any(|download| download.manifest.sha256 == *sha256 && self.permits(&entitlement, &download.sha256))
     }
 
-    /// Notes of which products an artifact is: the metadata says so, or who pushes it.
-    pub(super) fn find_products_of(&mut self, artifact: &Digest) {
-        let named = self.catalog.view().into_iter().flat_map(|view| view.products_of(artifact));
-        for product in named.chain(self.pushes.incoming.product_of(artifact)) {
-            self.fetch.add_product(artifact, product);
-        }
+    /// Notes the releases that an artifact belongs to, by the metadata or by its push. Returns whether one is new.
+    pub(super) fn find_owners_of(&mut self, artifact: &Digest) -> bool {
+        let listed = self.catalog.view().into_iter().flat_map(|view| view.owners_of(artifact));
+        let pushed = self.pushes.incoming.product_of(artifact).map(|product| (product, None));
+        listed.chain(pushed).filter(|(product, channel)| self.fetch.add_owner(artifact, product, *channel)).count() > 0
     }
 
-    /// Notes the products of all artifacts, after new metadata.
-    pub(super) fn find_products(&mut self) {
-        let Some(view) = self.catalog.view() else { return };
-        let releases = view.releases.iter().map(|release| (&release.artifact, &release.id.product));
-        let patches = view.patches.iter().map(|patch| (&patch.sha256, &patch.product));
-        for (file, product) in releases.chain(patches) {
-            if self.fetch.add_product(file, product) {
+    /// Notes the releases of all artifacts, after new metadata.
+    pub(super) fn find_owners(&mut self) {
+        let Some(view) = self.catalog.view().cloned() else { return };
+        for file in view.downloads().map(|download| download.sha256) {
+            if self.fetch.contains(&file) && self.find_owners_of(&file) {
                 // Some neighbours may have it only from now on, and have asked before.
-                self.effects.extend(self.fetch.announce(file).effects.into_iter().map(Effect::Swarm));
+                self.effects.extend(self.fetch.announce(&file).effects.into_iter().map(Effect::Swarm));
             }
         }
     }
 
     /// Whether the ticket of this node is for an artifact.
     pub(super) fn is_covered(&self, artifact: &Digest) -> bool {
-        self.members.grant.as_ref().is_none_or(|grant| self.covers(&grant.claims.machine_products(), artifact))
+        self.members.grant.as_ref().is_none_or(|grant| self.permits(&grant.claims.entitlement(), artifact))
     }
 
     /// Whether a neighbour came without a ticket. It fetches, and has no say.
@@ -186,12 +200,17 @@ impl Engine {
         self.members.used = Arc::new(before.used);
         self.members.access =
             access_list::AccessListState::restore(before.unconfirmed, before.revoked_machines, before.retired_keys);
+        (self.members.former_keys, self.members.key_generation) = (before.former_keys, before.key_generation);
+        (self.members.former_grants, self.members.overrides.own) = (before.former_grants, before.overrides);
+        self.members.overrides.own_labels = self.config.settings.labels.clone();
+        self.members.recovered_generation = before.recovered_generation;
         let list;
         (self.members.keys, self.members.admits_guests, list) = self.members_role();
         self.members.revoked = Arc::new(Revoked::new(self.config.repository, list));
         self.find_seeds();
         self.open_grant(now);
         self.add_notices(before.revoked, false);
+        self.answer_call(now);
         for brake in before.brakes {
             self.keep_brake(brake);
         }
@@ -205,6 +224,7 @@ impl Engine {
     /// Takes the seeds from the access list. The addresses of a ticket are not signed, and count only without one.
     fn find_seeds(&mut self) {
         self.members.seeds.clone_from(&self.members.revoked.list().seeds);
+        self.peers.add_seeds(&self.members.seeds);
         if self.members.seeds.is_empty() {
             let addresses = self.config.ticket.iter().flat_map(|ticket| &ticket.addresses);
             self.members.seeds.extend(addresses.filter_map(|address| peer_of(address)));
@@ -236,13 +256,17 @@ impl Engine {
             let is_gone = |old: &&PublicKey| !self.members.keys.iter().any(|key| key.is_same_key(old));
             let retired: Vec<&PublicKey> = before.iter().filter(is_gone).collect();
             if !retired.is_empty() {
-                self.members.replaced_ms = Some(now.mono_ms);
+                self.members.rotated_ms = now.mono_ms;
                 self.retire_keys(&retired);
             }
             self.open_grant(now);
             self.reissue_grants();
             self.verify_notices_again(now);
             self.verify_brakes_again();
+            self.update_admission_policy(now);
+            for peer in self.peers.ready() {
+                self.fetch.set_entitlement(&peer, self.entitlement_of(&peer));
+            }
         }
         self.review_members(now);
     }
@@ -259,8 +283,24 @@ impl Engine {
             unconfirmed: members.access.unconfirmed.clone(),
             revoked_machines: members.access.revoked_machines.clone(),
             retired_keys: members.access.retired_keys.clone(),
+            former_keys: members.former_keys.clone(),
+            key_generation: members.key_generation,
+            former_grants: members.former_grants.clone(),
+            recovered_generation: members.recovered_generation,
+            overrides: members.overrides.own.clone(),
         };
         self.push(StoreEffect::SaveMembership(membership));
+    }
+
+    fn register(&self) -> EnrolmentRegister {
+        EnrolmentRegister {
+            members: self.fleet.registry.claims().clone(),
+            used: self.members.used.clone(),
+            counts: self.fleet.registry.counts().clone(),
+            rules: self.members.tickets.rules.clone(),
+            former_keys: self.members.former_keys.clone(),
+            is_up_to_date: self.members.lists.are_known(),
+        }
     }
 
     /// Sends the admission policy to the network shell, if it has changed.
@@ -271,24 +311,29 @@ impl Engine {
         let needs_ticket = |grant: &Grant| {
             let ends_soon = grant.expires.is_some_and(|expires| expires.seconds_since(time) < GRANT_LIFETIME_S / 10);
             // The machine may have another ticket now.
-            ends_soon || members.ticket.as_ref() != Some(&grant.claims)
+            let is_other = members
+                .ticket
+                .as_ref()
+                .is_none_or(|ticket| *ticket != grant.claims && ticket.id() != grant.claims.id());
+            ends_soon || is_other || members.revoked.supersedes(&self.config.me, grant.serial)
         };
         let claim = members.claim.as_ref().filter(|_| grant.is_none_or(needs_ticket)).cloned();
-        let register = || EnrolmentRegister {
-            members: self.fleet.registry.claims(),
-            used: members.used.clone(),
-            is_up_to_date: members.lists.are_known(),
-        };
+        let name = self.config.settings.name.clone().filter(|_| grant.is_none() && claim.is_some());
         let policy = AdmissionPolicy {
             repository: self.config.repository,
             keys: members.keys.clone(),
             not_before: self.memory().clock.floor(),
             admits_guests: members.admits_guests,
             role,
-            credential: Credential { grant: members.signed.clone(), claim },
+            credential: Credential {
+                grant: members.signed.clone(),
+                claim,
+                name,
+                former_grants: members.former_grants.clone(),
+            },
             seeds: members.seeds.clone(),
             revoked: members.revoked.clone(),
-            register: self.config.is_seed.then(register),
+            register: self.config.is_seed.then(|| self.register()),
         };
         // Others know a seed by their tickets, too.
         let has_grant = grant.is_some() || self.config.is_seed;
@@ -311,10 +356,11 @@ impl Engine {
         if self.config.is_seed {
             self.renew_own_grant(now);
             self.renew_grants(now);
+            self.announce_expiry(now);
         }
         self.update_admission_policy(now);
         self.end_sessions(now);
-        self.end_old_session(now);
+        self.end_stale_session(now);
     }
 
     /// Whether a peer is revoked, itself or with its ticket.
@@ -359,26 +405,13 @@ impl Engine {
         }
     }
 
-    /// Ends one session from before a key rotation, because a thief of the key may have signed its grant. One at a
-    /// time, so that the fleet does not reconnect all at once.
-    fn end_old_session(&mut self, now: Now) {
-        let Some(replaced_ms) = self.members.replaced_ms else { return };
-        if now.mono_ms < replaced_ms + ROTATION_GRACE_MS {
-            return;
-        }
-        let is_old = |(peer, session): &(&PeerId, &PeerSession)| {
-            let may_stay = match session.member.role {
-                MemberRole::Seed => self.members.seeds.contains(*peer),
-                // An enrolled machine has got a new grant.
-                MemberRole::Member => self.fleet.registry.claims().contains_key(*peer),
-                MemberRole::Guest => true,
-            };
-            !may_stay && session.since_ms < replaced_ms + MAX_HANDSHAKE_MS
-        };
-        let old = self.peers.sessions().iter().find(is_old).map(|(peer, _)| peer.clone());
-        match old {
-            Some(peer) => self.push(SwarmEffect::Disconnect { peer }),
-            None => self.members.replaced_ms = None,
+    /// Ends one session whose grant a replaced key has signed, so that the peer proves its new one. One at a time, so
+    /// that the fleet does not reconnect all at once.
+    fn end_stale_session(&mut self, now: Now) {
+        let is_due = now.mono_ms >= self.members.rotated_ms + ROTATION_GRACE_MS;
+        let Some(policy) = self.members.policy.as_ref().filter(|_| is_due) else { return };
+        if let Some((peer, _)) = self.peers.sessions().iter().find(|(_, session)| policy.is_stale(&session.member)) {
+            self.push(SwarmEffect::Disconnect { peer: peer.clone() });
         }
     }
 

@@ -44,6 +44,10 @@ impl Engine {
                     Err(nothing_to_do(&product, version.as_ref(), "is held already, for that reason"))
                 })?;
             }
+            OperatorCommand::Unhold { version: None, .. } if self.own_overrides().hold.is_some() => {
+                let text = "this machine is held from the seed; `updraft fleet release` there lifts that";
+                return Err(CommandRefusal::Blocked(text.to_owned()));
+            }
             OperatorCommand::Unhold { product, version } => {
                 self.for_each_install(&product, None, now, |subscription, _| {
                     subscription.unhold(version.as_ref());
@@ -58,6 +62,11 @@ impl Engine {
             OperatorCommand::Unban(peer) => self.unban(&peer)?,
             OperatorCommand::ForgetNode(peer) => self.forget_node(&peer)?,
             OperatorCommand::UndoRevocations(targets) => self.undo_revocations(&targets)?,
+            OperatorCommand::RecordTicket(record) => self.record_ticket(*record, now),
+            OperatorCommand::ChangeTicket(name, change) => self.change_ticket(&name, &change, now)?,
+            OperatorCommand::Admit(peers) => self.admit_machines(peers, now)?,
+            OperatorCommand::ChangeMachine(peer, change) => self.change_machine(&peer, change, now)?,
+            OperatorCommand::Recover { since, former_grants } => self.recover(since, former_grants, now),
             OperatorCommand::EndTurn(peer) => self.end_turn(&peer)?,
             // Skips the second scan that periodic collection waits for.
             OperatorCommand::CollectGarbage => self.remove_artifacts(self.unneeded()),

@@ -161,7 +161,7 @@ impl Engine {
                 PushAction::Effect(effect) => self.push(effect),
                 PushAction::Fetch { download, peer } => {
                     // The store may hold a part of the file from an interrupted push.
-                    self.find_products_of(&download.sha256);
+                    self.find_owners_of(&download.sha256);
                     let file = MetaFile::Manifest { sha256: download.manifest.sha256 };
                     if !self.fetch.contains(&download.sha256) {
                         self.requests.add(file.clone(), Some(&peer));

@@ -72,6 +72,7 @@ impl Engine {
             self.reconcile_assigned(view, now);
             self.subscribe_platforms(view, now);
         }
+        self.apply_seed_hold();
         // A rollback and a restart need no metadata.
         let prefetch = self.plan_all(view.as_deref(), now);
         self.remove_unassigned(now);

@@ -75,7 +75,7 @@ impl OfferResults<'_> {
     }
 
     pub(super) fn builds(&self) -> BTreeSet<u8> {
-        self.tally.0.keys().map(|share| share.build).collect()
+        self.tally.shares.keys().map(|share| share.build).collect()
     }
 
     /// Whether the offer has yet to prove itself, or machines have yet to install it.
@@ -84,8 +84,8 @@ impl OfferResults<'_> {
             || self.tally.count(|share| share.progress <= MachineProgress::Installing) > 0
     }
 
-    /// The cohorts whose failure rates count: the machines of each build, and the voters, whose number an attacker
-    /// cannot raise to dilute failures.
+    /// The cohorts whose failure rates count: the machines of each build, those of each ticket, those that joined before
+    /// the release, and the customers' tickets. So nobody can dilute the failures of others by inventing machines.
     fn cohorts(&self) -> Vec<CohortResults> {
         let (open, is_under_way) = (self.open(), self.is_under_way());
         let is_failure =
@@ -100,11 +100,24 @@ impl OfferResults<'_> {
         // One machine does not halt the first release, because it may just be set up wrongly.
         let is_first = self.policy.is_first_release(self.offer);
         let builds = self.builds().into_iter().map(|build| {
-            let results = cohort(&|share| share.build == build && share.weight >= ResultWeight::Known);
+            let results = cohort(&|share| share.build == build && share.votes());
             CohortResults { machines: if is_first { u64::MAX } else { results.machines }, ..results }
         });
-        let voters = CohortResults { machines: u64::MAX, ..cohort(&|share| share.weight == ResultWeight::Voter) };
-        builds.chain([voters]).collect()
+        let established = cohort(&|share| share.weight == ResultWeight::Established);
+        let of_ticket = |ticket, is_member: &dyn Fn(OfferShare) -> bool| {
+            let is_counted = |share: OfferShare| share.is_reached(open) && is_member(share);
+            let failed = self.tally.count_of(ticket, |share| is_counted(share) && is_failure(share.progress));
+            (failed, self.tally.count_of(ticket, is_counted))
+        };
+        let tickets = self.tally.suspect_tickets().map(|ticket| of_ticket(ticket, &OfferShare::votes));
+        // A customer votes against a release that has failed on half of his machines.
+        let is_customer = |share: OfferShare| share.weight == ResultWeight::Customer;
+        let customers = self.tally.suspect_tickets().map(|ticket| of_ticket(ticket, &is_customer));
+        let against = customers.filter(|(failed, ended)| *failed > 0 && 2 * failed >= *ended).count() as u64;
+        let customers = (against > 0)
+            .then(|| (against, self.tally.count_tickets(|share| share.is_reached(open) && is_customer(share))));
+        let samples = tickets.chain(customers).chain([(established.failed, established.ended)]);
+        builds.chain(samples.map(|(failed, ended)| CohortResults { failed, ended, machines: u64::MAX })).collect()
     }
 
     /// The first limit that a cohort has reached. A limit needs at most `max_reports` of a cohort's results.
@@ -130,8 +143,7 @@ impl OfferResults<'_> {
 
     /// The reason to halt the offer, if there is one. It is public, so it has counts and no text from any machine.
     fn halt_reason(&self) -> Option<String> {
-        let is_stranded =
-            |share: OfferShare| share.progress == MachineProgress::Stranded && share.weight >= ResultWeight::Known;
+        let is_stranded = |share: OfferShare| share.progress == MachineProgress::Stranded && share.votes();
         let stranded = self.tally.count(|share| share.is_reached(self.open()) && is_stranded(share));
         if stranded > 0 && !self.is_proven() {
             return Some(format!(
@@ -156,10 +168,15 @@ impl OfferResults<'_> {
     /// Whether the last open stage has a success on each of its platforms. A later stage without machines passes, but
     /// an offer is good only if it has worked somewhere.
     fn has_passed(&self) -> bool {
-        let is_success = |share: OfferShare| share.progress == MachineProgress::Succeeded;
+        let has_own = |build: u8| self.in_stage(|share| share.build == build && share.votes()) > 0;
+        // A customer's word counts only where the operator has no machine of his own.
+        let is_success = |share: OfferShare| {
+            share.progress == MachineProgress::Succeeded
+                && (share.weight != ResultWeight::Customer || !has_own(share.build))
+        };
         let is_proved = |build: u8| {
             self.in_stage(|share| share.build == build && is_success(share)) > 0
-                || self.in_stage(|share| share.build == build && share.weight >= ResultWeight::Known) == 0
+                || self.in_stage(|share| share.build == build && share.weight > ResultWeight::Newcomer) == 0
         };
         let needs_success = self.open() == 1 || self.open() == self.offer.stages.len();
         let has_success = self.tally.count(|share| share.is_reached(self.open()) && is_success(share)) > 0;
@@ -168,7 +185,7 @@ impl OfferResults<'_> {
 
     /// Whether the failure rate is at the limit, however few results there are. A proven offer never is.
     fn is_failing(&self) -> bool {
-        // Voters are a sample, which says little before it has enough results.
+        // A sample says little before it has enough results.
         let max_reports = |cohort: &CohortResults| if cohort.machines == u64::MAX { u64::MAX } else { 1 };
         self.reached_limit(max_reports).is_some() && !self.is_proven()
     }

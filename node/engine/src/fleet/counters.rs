@@ -14,7 +14,7 @@ use updraft_protocol::time::UtcTime;
 
 use super::controller::OfferResults;
 use super::machine_status::{MachinePresence, MachineState, machine_status};
-use super::tally::{ChannelFollower, ChannelRules, OfferShare, OfferTally};
+use super::tally::{ChannelFollower, ChannelRules, OfferShare, OfferTally, TicketKey};
 use crate::install::plan::GateName;
 use crate::io::NodeRecord;
 use crate::metadata::catalog::CatalogView;
@@ -63,6 +63,7 @@ struct ChannelShare {
 #[derive(Debug)]
 struct CountedMachine {
     state: Option<MachineState>,
+    ticket: TicketKey,
     shares: Box<[ChannelShare]>,
 }
 
@@ -79,7 +80,7 @@ pub struct FleetCounters {
 }
 
 /// Increments the count of `key` if `is_added`, and otherwise decrements it. Removes the entry at zero.
-fn adjust<K: Ord>(counts: &mut BTreeMap<K, u64>, key: K, is_added: bool) {
+pub(super) fn adjust<K: Ord>(counts: &mut BTreeMap<K, u64>, key: K, is_added: bool) {
     let before = counts.get(&key).copied().unwrap_or(0);
     let after = if is_added { before + 1 } else { before.saturating_sub(1) };
     if after == 0 {
@@ -90,14 +91,14 @@ fn adjust<K: Ord>(counts: &mut BTreeMap<K, u64>, key: K, is_added: bool) {
 }
 
 impl ChannelCount {
-    fn adjust(&mut self, share: &ChannelShare, is_added: bool) {
+    fn adjust(&mut self, share: &ChannelShare, ticket: TicketKey, is_added: bool) {
         adjust(&mut self.groups, share.group.clone(), is_added);
         if let Some(at) = share.installed {
             adjust(&mut self.installed, at, is_added);
         }
         for (tally, share) in self.offers.iter_mut().zip(&share.offers) {
             if let Some(share) = share {
-                adjust(&mut tally.0, *share, is_added);
+                tally.adjust(*share, ticket, is_added);
             }
         }
         let reporters = u64::from(share.is_reporter);
@@ -150,7 +151,7 @@ impl FleetCounters {
         let shares: Box<[ChannelShare]> = node.products.iter().map(share).collect();
         let worst = shares.iter().map(|share| share.group.state).min();
         let state = worst.or((presence == MachinePresence::Gone).then_some(MachineState::Gone));
-        let counted = CountedMachine { state, shares };
+        let counted = CountedMachine { state, ticket: TicketKey::of(node), shares };
         self.adjust(&counted, true);
         self.machines.insert(peer.clone(), counted);
     }
@@ -181,13 +182,13 @@ impl FleetCounters {
         ChannelShare { followed, group, installed, offers, is_reporter: !record.is_for_devices }
     }
 
-    fn adjust(&mut self, CountedMachine { state, shares }: &CountedMachine, is_added: bool) {
+    fn adjust(&mut self, CountedMachine { state, ticket, shares }: &CountedMachine, is_added: bool) {
         if let Some(state) = state {
             adjust(&mut self.states, *state, is_added);
         }
         for share in shares {
             let count = self.channels.entry(share.followed.clone()).or_default();
-            count.adjust(share, is_added);
+            count.adjust(share, *ticket, is_added);
             // A machine may report a channel that does not exist.
             if count.rules.is_none() && count.groups.is_empty() {
                 self.channels.remove(&share.followed);

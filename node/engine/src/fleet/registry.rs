@@ -1,32 +1,30 @@
 //! A seed's record of each machine: when it was first seen, its ticket, what it runs, and its results.
 //!
-//! Each machine enrols with a ticket, and reports the rest itself. One ticket can enrol many machines, so only a few
-//! newcomers a day get a vote. There may be a hundred thousand machines, so periodic work visits those that are
+//! Each machine enrols with a ticket, and reports the rest itself. There may be a hundred thousand machines, so periodic work visits those that are
 //! connected or have changed, not all of them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use updraft_protocol::members::TicketClaims;
+use updraft_protocol::members::{TicketClaims, legacy};
 use updraft_protocol::names::Product;
-use updraft_protocol::node_status::{NodeStatus, ProductRecord};
+use updraft_protocol::node_status::{Label, NodeStatus, ProductRecord};
 use updraft_protocol::outcome::{InstallReport, InstallResult};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::rollout::ChannelPolicy;
 use updraft_protocol::time::UtcTime;
 
-use super::counters::ChannelKey;
+pub(crate) use self::names::NameTransfer;
+pub use self::names::has_claimed;
+use super::counters::{ChannelKey, adjust};
 use crate::io::NodeRecord;
+
+mod names;
 
 /// Time for which a machine stays listed after its membership ended while it was away, so that operators can still look
 /// it up.
 const RETENTION_PERIOD_S: i64 = DAY_S;
-/// Number of new machines a day that get a vote in automatic halts, however small the fleet is.
-const MIN_NEW_VOTERS_A_DAY: usize = 16;
-/// Number of existing voters for which one new machine a day gets a vote in automatic halts. Applies if that allows
-/// more than `MIN_NEW_VOTERS_A_DAY`.
-const VOTERS_PER_NEW_VOTER: usize = 10;
 const DAY_S: i64 = 86_400;
 const HOUR_S: i64 = 3_600;
 /// Interval between two writes of the time at which a node was last seen.
@@ -68,10 +66,10 @@ pub(crate) struct NodeRegistry {
     /// The ticket claims of the machines that enrolled here. The map is shared with the admission policy, and copied on
     /// write.
     claims: Arc<BTreeMap<PeerId, TicketClaims>>,
-    /// Number of nodes that have a vote in automatic halts.
-    voters: usize,
-    /// The times at which nodes got their vote in automatic halts during the last day, oldest first.
-    recent_votes: VecDeque<UtcTime>,
+    /// The number of machines with a ticket of each name. Shared like `claims`.
+    counts: Arc<BTreeMap<Label, u64>>,
+    /// The machine that has each name.
+    names: BTreeMap<Label, PeerId>,
     /// The machines whose records have the output of a failure, in the order in which they got it.
     with_output: VecDeque<PeerId>,
     dirty: DirtyNodes,
@@ -87,10 +85,11 @@ pub(crate) struct NodeRegistry {
     oldest_seen: Option<UtcTime>,
 }
 
-/// Whether a machine is a lasting part of the fleet: it follows a product, and its ticket is not for a temporary
-/// membership.
+/// Whether a machine is a lasting part of the fleet: it follows a product, its ticket is not for a temporary
+/// membership, and no other machine has replaced it.
 pub(crate) fn is_resident(node: &NodeRecord) -> bool {
-    !node.products.is_empty() && node.claims.as_ref().is_none_or(|claims| claims.member_for_s.is_none())
+    let is_temporary = node.claims.as_ref().is_some_and(|claims| claims.member_for_s.is_some());
+    !node.products.is_empty() && !is_temporary && !node.is_replaced
 }
 
 /// Whether a machine has left the fleet for good: its membership has expired, and it has been away for
@@ -135,61 +134,45 @@ impl NodeRegistry {
             merge_results(record, &known, None, now);
         }
         self.saved_seen.extend(nodes.iter().map(|(peer, node)| (peer.clone(), node.last_seen)));
+        // 0.1.0 let machines share a name. The one that was seen last keeps it.
+        nodes.sort_by_key(|(_, node)| std::cmp::Reverse(node.last_seen));
         for (peer, node) in nodes {
+            let name = node.status.name.clone();
             self.nodes.insert(peer.clone(), node);
+            self.index(&peer, None);
+            if let Some(name) = &name {
+                self.set_name(&peer, name);
+            }
             self.limit_outputs(&peer);
         }
-        let mut votes: Vec<UtcTime> = self.nodes.values().filter_map(|node| node.may_vote_since).collect();
-        votes.sort_unstable();
-        self.voters = votes.len();
-        self.recent_votes = votes.into();
-        let enrolled = self.nodes.iter().filter(|(_, node)| !node.is_known_by_grant);
-        self.claims =
-            Arc::new(enrolled.filter_map(|(peer, node)| Some((peer.clone(), node.claims.clone()?))).collect());
         self.dirty.uncounted.extend(self.nodes.keys().cloned());
         self.clamp_future_times(now);
         self.latest = Some(now);
     }
 
-    /// Sets all recorded times that lie in the future to `now`, after the clock was corrected. A vote in automatic
-    /// halts that was granted at a future time would never count, and would use up the daily quota.
+    /// Sets all recorded times that lie in the future to `now`, after the clock was corrected.
     fn clamp_future_times(&mut self, now: UtcTime) {
         self.oldest_seen = None;
         for (peer, node) in &mut self.nodes {
             let reported = node.products.iter_mut().flat_map(|(_, ProductRecord { last, results, .. })| {
                 last.iter_mut().map(|last| &mut last.at).chain(results.iter_mut().flat_map(|result| &mut result.at))
             });
-            let times = [&mut node.first_seen, &mut node.last_seen].into_iter().chain(&mut node.may_vote_since);
+            let times = [&mut node.first_seen, &mut node.last_seen].into_iter();
             for time in times.chain(reported).filter(|time| **time > now) {
                 *time = now;
                 self.dirty.add(peer);
             }
         }
-        for since in self.recent_votes.iter_mut().filter(|since| **since > now) {
-            *since = now;
-        }
     }
 
-    /// Records which nodes are connected, and forgets machines that have left for good. Also gives a vote to connected
-    /// members that follow a product, so that their install results count towards automatic halts. A daily
-    /// quota limits new votes, and the longest-known nodes come first.
+    /// Records which nodes are connected, and forgets machines that have left for good.
     pub(crate) fn update(&mut self, connected: &[PeerId], now: UtcTime) {
         let latest = self.latest.replace(now);
         if latest.is_some_and(|latest| now < latest) {
             self.clamp_future_times(now);
         }
-        let mut waiting = Vec::new();
         for peer in connected.iter().filter(|peer| self.nodes.contains_key(*peer)).collect::<Vec<_>>() {
             self.mark_seen(peer, now);
-            let node = &self.nodes[peer];
-            if node.may_vote_since.is_none() && !node.products.is_empty() {
-                waiting.push((node.first_seen, peer));
-            }
-        }
-        waiting.sort_unstable();
-        let waiting: Vec<PeerId> = waiting.into_iter().map(|(_, peer)| peer.clone()).collect();
-        for peer in waiting {
-            self.grant_vote(&peer, now);
         }
         // This scans all machines, so it runs only once an hour.
         if latest.is_none_or(|latest| latest.unix() / HOUR_S != now.unix() / HOUR_S) {
@@ -200,56 +183,38 @@ impl NodeRegistry {
         }
     }
 
-    /// Gives a node its vote in automatic halts, if the node follows a product and the daily quota allows it.
-    fn grant_vote(&mut self, peer: &PeerId, now: UtcTime) {
-        let is_free = self.free_votes(now) > 0;
-        let waits = |node: &&mut NodeRecord| node.may_vote_since.is_none() && !node.products.is_empty();
-        if let Some(node) = self.nodes.get_mut(peer).filter(waits).filter(|_| is_free) {
-            node.may_vote_since = Some(now);
-            self.voters += 1;
-            self.recent_votes.push_back(now);
-            self.dirty.add(peer);
-        }
-    }
-
-    /// The number of nodes that may still get a vote in automatic halts today.
-    fn free_votes(&mut self, now: UtcTime) -> usize {
-        while self.recent_votes.front().is_some_and(|since| now.seconds_since(*since) >= DAY_S) {
-            self.recent_votes.pop_front();
-        }
-        let today = self.recent_votes.len();
-        MIN_NEW_VOTERS_A_DAY.max(self.voters.saturating_sub(today) / VOTERS_PER_NEW_VOTER).saturating_sub(today)
-    }
-
     pub(crate) fn nodes(&self) -> &BTreeMap<PeerId, NodeRecord> {
         &self.nodes
     }
 
-    /// The machines that are expected to connect again: the lasting ones that were not reported as missing.
+    /// The machines that are expected to connect again: the lasting, enrolled ones that were not reported as missing.
     pub(crate) fn expected(&self) -> impl Iterator<Item = &PeerId> {
-        self.nodes.iter().filter(|(_, node)| is_resident(node) && !node.is_missed).map(|(peer, _)| peer)
+        self.nodes
+            .iter()
+            .filter(|(_, node)| is_resident(node) && !node.is_missed && !node.is_known_by_grant)
+            .map(|(peer, _)| peer)
     }
 
-    /// The ticket claims of every machine that enrolled at this seed.
-    pub(crate) fn claims(&self) -> Arc<BTreeMap<PeerId, TicketClaims>> {
-        Arc::clone(&self.claims)
+    /// The claims for the next grant of every machine that enrolled at this seed.
+    pub(crate) fn claims(&self) -> &Arc<BTreeMap<PeerId, TicketClaims>> {
+        &self.claims
+    }
+
+    pub(crate) fn counts(&self) -> &Arc<BTreeMap<Label, u64>> {
+        &self.counts
     }
 
     /// Enrols a connected machine that presented a ticket with `claims`.
     pub(crate) fn enrol(&mut self, peer: &PeerId, claims: TicketClaims, now: UtcTime) {
         self.mark_seen(peer, now);
-        let Some(node) = self.nodes.get_mut(peer).filter(|_| self.claims.get(peer) != Some(&claims)) else { return };
-        (node.claims, node.is_known_by_grant) = (Some(claims.clone()), false);
-        Arc::make_mut(&mut self.claims).insert(peer.clone(), claims);
-        self.dirty.add(peer);
+        self.edit(peer, |node| (node.claims, node.is_known_by_grant) = (Some(claims), false));
     }
 
     /// Records the `claims` of a machine's ticket as its grant states them. Does not enrol the machine, because the
     /// grant may be signed with a stolen key.
     pub(crate) fn note_ticket(&mut self, peer: &PeerId, claims: &TicketClaims) {
-        if let Some(node) = self.nodes.get_mut(peer).filter(|node| node.claims.is_none()) {
-            (node.claims, node.is_known_by_grant) = (Some(claims.clone()), true);
-            self.dirty.add(peer);
+        if self.nodes.get(peer).is_some_and(|node| node.claims.is_none()) {
+            self.edit(peer, |node| (node.claims, node.is_known_by_grant) = (Some(claims.clone()), true));
         }
     }
 
@@ -267,10 +232,8 @@ impl NodeRegistry {
     /// Removes a node from the registry. Returns false if the node is unknown.
     pub(crate) fn forget(&mut self, peer: &PeerId) -> bool {
         let Some(node) = self.nodes.remove(peer) else { return false };
-        self.voters = self.voters.saturating_sub(usize::from(node.may_vote_since.is_some()));
-        if self.claims.contains_key(peer) {
-            Arc::make_mut(&mut self.claims).remove(peer);
-        }
+        self.free_name(peer, node.status.name.as_ref());
+        self.index(peer, node.claims.map(|claims| claims.ticket));
         self.dirty.unsaved.remove(peer);
         self.dirty.uncounted.insert(peer.clone());
         self.saved_seen.remove(peer);
@@ -315,8 +278,6 @@ impl NodeRegistry {
             self.dirty.add(peer);
             self.limit_outputs(peer);
         }
-        // Grant the vote at once: the next release may come before the next `update`.
-        self.grant_vote(peer, now);
         attempts
     }
 
@@ -342,9 +303,34 @@ impl NodeRegistry {
 
     /// Changes the record of a known node.
     pub(crate) fn edit(&mut self, peer: &PeerId, change: impl FnOnce(&mut NodeRecord)) {
-        if let Some(node) = self.nodes.get_mut(peer) {
-            change(node);
-            self.dirty.add(peer);
+        let Some(node) = self.nodes.get_mut(peer) else { return };
+        let before = node.claims.as_ref().map(|claims| claims.ticket.clone());
+        change(node);
+        self.dirty.add(peer);
+        self.index(peer, before);
+    }
+
+    /// Brings `claims` and `counts` up to date for a machine that had a ticket of the name `before`.
+    fn index(&mut self, peer: &PeerId, before: Option<Label>) {
+        let node = self.nodes.get(peer);
+        let after = node.and_then(|node| node.claims.as_ref());
+        if before.as_ref() != after.map(|claims| &claims.ticket) {
+            let counts = Arc::make_mut(&mut self.counts);
+            let changes =
+                before.map(|name| (name, false)).into_iter().chain(after.map(|claims| (claims.ticket.clone(), true)));
+            for (name, is_added) in changes {
+                adjust(counts, name, is_added);
+            }
+        }
+        let enrolled = node.zip(after).filter(|(node, _)| !node.is_known_by_grant);
+        let due = enrolled
+            .map(|(node, claims)| if node.needs_upgrade { legacy::upgrade_claims(claims) } else { claims.clone() });
+        if self.claims.get(peer) != due.as_ref() {
+            let claims = Arc::make_mut(&mut self.claims);
+            _ = match due {
+                Some(due) => claims.insert(peer.clone(), due),
+                None => claims.remove(peer),
+            };
         }
     }
 

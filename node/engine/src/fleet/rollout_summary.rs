@@ -232,7 +232,7 @@ mod tests {
     fn fleet(machines: &[(u8, MachineProgress, u64)]) -> ChannelCount {
         let mut count = ChannelCount { offers: vec![OfferTally::default(); 2], ..ChannelCount::default() };
         for &(stage, progress, number) in machines {
-            let weight = ResultWeight::Known;
+            let weight = ResultWeight::Established;
             count.offers[1]
                 .0
                 .insert(OfferShare { stage: Some(stage), build: 0, progress, weight, is_connected: true }, number);

@@ -1,13 +1,14 @@
 //! The results of an offer, counted by stage and by build.
 //!
-//! A machine's result is its last attempt that has ended. A machine that joined after the release counts only if it has
-//! a vote, which few newcomers get each day. So machines that join during a rollout can neither hide its failures nor
-//! halt it at will (a Sybil attack).
+//! A machine's result is its last attempt that has ended. Results are also counted by ticket, because the holder of one
+//! can invent machines (a Sybil attack), whose successes must not hide the failures of others.
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use updraft_protocol::members::TicketRole;
 use updraft_protocol::names::Channel;
 use updraft_protocol::node_status::ProductRecord;
 use updraft_protocol::outcome::{InstallOutcome, InstallResult};
@@ -16,7 +17,7 @@ use updraft_protocol::release::Release;
 use updraft_protocol::rollout::{ChannelPolicy, Offer, legacy, percentile_of};
 use updraft_protocol::time::UtcTime;
 
-use super::counters::ChannelKey;
+use super::counters::{ChannelKey, adjust};
 use super::machine_status::MachinePresence;
 use crate::install::plan::GateName;
 use crate::io::NodeRecord;
@@ -61,11 +62,26 @@ impl MachineProgress {
 /// The trust that a seed puts in a machine's result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ResultWeight {
-    /// The machine joined after the release, and has no vote. Its success opens a stage, and no rate includes it.
+    /// The machine joined after the channel's first release, and may just be set up wrongly. Its success opens a stage,
+    /// and no rate includes it.
     Newcomer,
+    /// The machine is a customer's, whose ticket has one vote.
+    Customer,
+    /// The machine joined after the release.
+    Recent,
     /// The seed knew the machine before the release.
-    Known,
-    Voter,
+    Established,
+}
+
+/// A hash of the name of a machine's ticket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct TicketKey(u64);
+
+impl TicketKey {
+    pub(crate) fn of(node: &NodeRecord) -> Self {
+        let name = node.claims.as_ref().map(|claims| &claims.ticket);
+        Self(BuildHasherDefault::<DefaultHasher>::new().hash_one(name))
+    }
 }
 
 /// Everything that distinguishes one machine from another in the rollout of an offer.
@@ -81,6 +97,11 @@ pub struct OfferShare {
 }
 
 impl OfferShare {
+    /// Whether the machine has a vote of its own.
+    pub fn votes(self) -> bool {
+        self.weight >= ResultWeight::Recent
+    }
+
     /// Whether the machine belongs to the stage with this index.
     pub fn is_in(self, stage: usize) -> bool {
         self.stage.map(usize::from) == Some(stage)
@@ -94,20 +115,56 @@ impl OfferShare {
 
 /// The number of machines with each share in an offer.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct OfferTally(pub BTreeMap<OfferShare, u64>);
+pub struct OfferTally {
+    pub(super) shares: BTreeMap<OfferShare, u64>,
+    /// The machines with a result, by ticket. The tickets with a result other than success are listed apart, because a
+    /// fleet may have a ticket for each machine.
+    results: BTreeMap<(TicketKey, Option<OfferShare>), u64>,
+    suspects: BTreeMap<TicketKey, u64>,
+}
 
 impl OfferTally {
-    pub(super) const EMPTY: Self = Self(BTreeMap::new());
+    pub(super) const EMPTY: Self =
+        Self { shares: BTreeMap::new(), results: BTreeMap::new(), suspects: BTreeMap::new() };
+
+    /// Adds or removes one machine.
+    pub(crate) fn adjust(&mut self, share: OfferShare, ticket: TicketKey, is_added: bool) {
+        adjust(&mut self.shares, share, is_added);
+        if share.progress.has_ended() {
+            adjust(&mut self.results, (ticket, Some(share)), is_added);
+            if share.progress != MachineProgress::Succeeded {
+                adjust(&mut self.suspects, ticket, is_added);
+            }
+        }
+    }
+
+    /// The tickets on whose machines the release has not only succeeded.
+    pub(super) fn suspect_tickets(&self) -> impl Iterator<Item = TicketKey> {
+        self.suspects.keys().copied()
+    }
+
+    /// The number of a ticket's machines with a result whose share is selected.
+    pub(super) fn count_of(&self, ticket: TicketKey, is_selected: impl Fn(OfferShare) -> bool) -> u64 {
+        let results = self.results.range((ticket, None)..).take_while(|((other, _), _)| *other == ticket);
+        results.filter(|((_, share), _)| share.is_some_and(&is_selected)).map(|(_, machines)| machines).sum()
+    }
+
+    /// The number of tickets with a result whose share is selected.
+    pub(super) fn count_tickets(&self, is_selected: impl Fn(OfferShare) -> bool) -> u64 {
+        let mut last = None;
+        let selected = self.results.keys().filter(|(_, share)| share.is_some_and(&is_selected));
+        selected.filter(|(ticket, _)| last.replace(*ticket) != Some(*ticket)).count() as u64
+    }
 
     /// The number of machines whose share is selected.
     pub fn count(&self, is_selected: impl Fn(OfferShare) -> bool) -> u64 {
-        self.0.iter().filter(|(share, _)| is_selected(**share)).map(|(_, machines)| machines).sum()
+        self.shares.iter().filter(|(share, _)| is_selected(**share)).map(|(_, machines)| machines).sum()
     }
 
     /// The totals of all stages, of which `open` are open.
     pub fn totals(&self, open: usize) -> InstallTally {
         use MachineProgress::{Failed, Forgiven, Installing, Silent, Stranded};
-        let counts = |share: OfferShare| share.is_reached(open) && share.weight >= ResultWeight::Known;
+        let counts = |share: OfferShare| share.is_reached(open) && share.votes();
         InstallTally {
             installed: self.count(|share| share.progress.is_installed()),
             failed: self.count(|share| matches!(share.progress, Failed | Stranded | Forgiven)),
@@ -210,11 +267,11 @@ impl ChannelRules {
             legacy::stage_of(&self.policy, offer, percentile, &node.status, progress > MachineProgress::Deferred)
         };
         let is_new = node.first_seen > offer.since;
-        let weight = match node.may_vote_since {
-            _ if is_new && self.policy.is_first_release(offer) => ResultWeight::Newcomer,
-            Some(_) => ResultWeight::Voter,
-            None if is_new => ResultWeight::Newcomer,
-            None => ResultWeight::Known,
+        let weight = match () {
+            () if is_new && self.policy.is_first_release(offer) => ResultWeight::Newcomer,
+            () if node.role() == TicketRole::Customer => ResultWeight::Customer,
+            () if is_new => ResultWeight::Recent,
+            () => ResultWeight::Established,
         };
         Some(OfferShare {
             stage: stage.and_then(|stage| stage.try_into().ok()),

@@ -52,6 +52,12 @@ impl Subscription {
         self.quarantine.values_mut().for_each(|entry| entry.timer = None);
     }
 
+    /// Lets failed and postponed installs be tried again at once.
+    pub(crate) fn end_backoffs(&mut self) {
+        self.backoffs.iter_mut().for_each(|backoff| backoff.retry_at_ms = 0);
+        self.quarantine.values_mut().for_each(|entry| entry.timer = Some(WallTimer::new(UtcTime::EPOCH, 0)));
+    }
+
     pub(super) fn quarantined(&self, now: UtcTime) -> impl Iterator<Item = ReleaseBackoff<'_>> {
         self.quarantine.iter().map(move |(artifact, entry)| ReleaseBackoff {
             artifact: *artifact,

@@ -5,12 +5,15 @@ use std::sync::Arc;
 
 use semver::Version;
 use updraft_protocol::digest::Digest;
+use updraft_protocol::members::{RevocationTarget, Signed};
 use updraft_protocol::names::{Channel, Product};
+use updraft_protocol::node_status::Label;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::release::Release;
 use updraft_protocol::rollout::ChannelPause;
+use updraft_protocol::time::UtcTime;
 
-use super::{InstalledRelease, PushedRole};
+use super::{InstalledRelease, MachineChange, PushedRole, TicketChange, TicketRecord};
 
 /// The options of `updraft rollback`.
 #[derive(Debug, Clone, Default)]
@@ -79,7 +82,20 @@ pub enum OperatorCommand {
     /// End a machine's turn in a rolling update, so that others can install.
     EndTurn(PeerId),
     /// Undo every revocation of these subjects. Takes effect with the next signature.
-    UndoRevocations(Vec<updraft_protocol::members::RevocationTarget>),
+    UndoRevocations(Vec<RevocationTarget>),
+    /// Record a ticket or a token that was issued.
+    RecordTicket(Box<TicketRecord>),
+    /// Change the terms of all tickets of a name.
+    ChangeTicket(Label, TicketChange),
+    /// Enrol machines that wait for admission.
+    Admit(Vec<PeerId>),
+    ChangeMachine(PeerId, MachineChange),
+    /// Distrust the machines that have joined since a theft of this seed. Precedes the rotation of its keys.
+    Recover {
+        since: UtcTime,
+        /// Grants for the seed's new identity, by the keys that are replaced.
+        former_grants: Vec<Signed>,
+    },
     /// Remove all artifacts that nothing needs.
     CollectGarbage,
     /// Push a signed role to the seeds, replacing any previous push.

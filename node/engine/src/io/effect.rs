@@ -7,8 +7,11 @@ use semver::Version;
 use serde::{Deserialize, Serialize};
 use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::digest::Digest;
+use updraft_protocol::key::PublicKey;
 use updraft_protocol::manifest::Manifest;
-use updraft_protocol::members::{AccessHashes, ChannelBrake, Grant, Revocation, Signed, TicketClaims};
+use updraft_protocol::members::{
+    AccessHashes, ChannelBrake, Grant, MachineOverrides, Revocation, Signed, TicketClaims,
+};
 use updraft_protocol::meta::MetaFile;
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::node_status::Label;
@@ -17,7 +20,7 @@ use updraft_protocol::time::UtcTime;
 
 use super::{
     CommandRefusal, DeviceKey, DeviceRecord, HoldChange, InstallEffect, JournalEntry, NodeEvent, NodeRecord, PatchStep,
-    PushEffect, RolloutProgress, SwarmEffect, TurnRecord,
+    PushEffect, RolloutProgress, SwarmEffect, TicketRecord, TurnRecord,
 };
 
 /// An item to write to disk. Items are saved in order; a crash between any two does no harm.
@@ -154,6 +157,9 @@ pub enum StoreEffect {
         /// Sequence number of the change, which `Input::TurnSaved` returns.
         number: u64,
     },
+    SaveTickets(Vec<TicketRecord>),
+    /// Save a seed's overrides for these machines. They are deleted with the machines' records.
+    SaveOverrides(Vec<(PeerId, MachineOverrides)>),
     SaveDevice(DeviceKey, DeviceRecord),
     ForgetDevice(DeviceKey),
     /// Save and delete node records.
@@ -186,6 +192,20 @@ pub struct MembershipRecord {
     /// On a seed: Ed25519 keys that were replaced while it was alone. Its peers may still have notices of them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub retired_keys: Vec<[u8; 32]>,
+    /// On a seed: the last keys of the role `members` that were replaced, and the number of all rotations.
+    #[serde(default)]
+    pub former_keys: Vec<PublicKey>,
+    #[serde(default)]
+    pub key_generation: u32,
+    /// On a seed that was recovered: its grants by those keys.
+    #[serde(default)]
+    pub former_grants: Vec<Signed>,
+    /// On a seed that was recovered from a copy: `key_generation` at that time, until its machines have responded.
+    #[serde(default)]
+    pub recovered_generation: Option<u32>,
+    /// The overrides that this machine has from its seed.
+    #[serde(default)]
+    pub overrides: MachineOverrides,
 }
 
 /// The part of a machine's record that a seed keeps after a revocation.

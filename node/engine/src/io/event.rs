@@ -116,14 +116,20 @@ pub enum EventKind {
     ReleaseFailed,
     /// Machines of the fleet do not connect any more.
     MachinesGone,
-    /// Signed metadata expires soon, and must be renewed.
+    /// Signed metadata or a ticket expires soon, and must be renewed.
     ExpiresSoon,
     /// A request to a web seed failed.
     WebSeedFailed,
     /// A machine enrolled with a ticket.
     MemberJoined,
-    /// A machine reports another name than the one with which it enrolled.
+    /// A machine reports another name than the seed has for it, or has taken the name of another one.
     MemberRenamed,
+    /// A ticket or a token was made or changed, or an operator admitted machines.
+    TicketChanged,
+    /// An operator renamed, labelled, held or released a machine, or let it retry.
+    MachineChanged,
+    /// This seed refuses a machine that an operator may admit.
+    MachineRefused,
     /// A machine or a ticket was revoked, or that was undone.
     MemberRevoked,
     /// The admission of guests was turned on or off.
@@ -154,6 +160,8 @@ impl EventKind {
                 | Self::ChannelChanged
                 | Self::MemberJoined
                 | Self::MemberRenamed
+                | Self::TicketChanged
+                | Self::MachineChanged
                 | Self::IdentityShared
                 | Self::MemberRevoked
                 | Self::GuestsChanged
@@ -179,6 +187,7 @@ impl EventKind {
                 | Self::ReleaseFailed
                 | Self::MachinesGone
                 | Self::ExpiresSoon
+                | Self::MachineRefused
                 | Self::Refused
         )
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::Manifest;
-use updraft_protocol::members::{Member, Signed};
+use updraft_protocol::members::{MachineOverrides, Member, Signed};
 use updraft_protocol::meta::MetaFile;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
@@ -14,7 +14,7 @@ use updraft_protocol::transfer::BlockRange;
 
 use super::{
     DeviceInput, DeviceKey, DeviceRecord, InstallResponse, LiveSettings, NodeRecord, OperatorCommand, PushInput,
-    StepFailure, SwarmInput, TurnRecord,
+    StepFailure, SwarmInput, TicketRecord, TurnRecord,
 };
 
 /// Longest gap between two clock readings, and largest drift between the wall clock and the monotonic clock, that count
@@ -67,6 +67,10 @@ impl Now {
 pub struct SavedState {
     /// A seed's records of the nodes of its fleet.
     pub nodes: Vec<(PeerId, NodeRecord)>,
+    /// A seed's register of tickets and tokens.
+    pub tickets: Vec<TicketRecord>,
+    /// A seed's overrides for its machines.
+    pub overrides: Vec<(PeerId, MachineOverrides)>,
     /// The machines whose turn it is to install.
     pub turns: BTreeMap<PeerId, TurnRecord>,
     /// Devices that take their updates from this node.

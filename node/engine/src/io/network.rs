@@ -43,6 +43,8 @@ pub enum SwarmInput {
         /// The refusal, if the peer was reached but either side refused to admit the other; otherwise `None`.
         refusal: Option<Refusal>,
     },
+    /// This seed has refused a machine that an operator may admit.
+    Refused { peer: PeerId, machine: Box<super::WaitingMachine> },
     /// A peer was discovered, or announced its own addresses.
     Discovered {
         peer: PeerId,

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
-use updraft_protocol::members::TicketClaims;
+use updraft_protocol::members::{TicketClaims, TicketRole};
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::node_status::{ClosedGate, Label, NodeStatus, ProductRecord};
 use updraft_protocol::time::UtcTime;
@@ -18,10 +18,8 @@ pub struct NodeRecord {
     #[serde(rename = "terms")]
     pub claims: Option<TicketClaims>,
     /// Whether the node's ticket `claims` were taken from its grant and not from the ticket itself. This happens when a
-    /// node reconnects after an operator removed it from the fleet.
+    /// node reconnects after an operator removed it from the fleet, or after a restore. A recovery sets it, too.
     pub is_known_by_grant: bool,
-    /// Time since which the node's install results count towards automatic halts; `None` if they do not count yet.
-    pub may_vote_since: Option<UtcTime>,
     /// Whether the seed has already reported the node as missing, with an alarm that it no longer connects.
     pub is_missed: bool,
     /// Whether the node's last session broke off, so that the machine may be down.
@@ -30,9 +28,15 @@ pub struct NodeRecord {
     /// Whether an operator has let rolling updates go on without this machine, until it reports good health again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_excused: bool,
-    /// The name with which the machine enrolled, if it has reported another one since.
+    /// The name that the machine reports, if the seed has given it another one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub first_name: Option<Label>,
+    pub claimed_name: Option<Label>,
+    /// Whether a new machine has taken this one's name, as after re-imaging. It counts as gone until it returns.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_replaced: bool,
+    /// Whether the machine had 0.1.0 at a recovery, and gets only Updraft itself until it has a later version.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_upgrade: bool,
     /// The IP address from which the node connected last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<IpAddr>,
@@ -51,15 +55,21 @@ impl NodeRecord {
             last_seen: now,
             claims: None,
             is_known_by_grant: false,
-            may_vote_since: None,
             is_missed: false,
             is_lost: false,
             is_excused: false,
-            first_name: None,
+            claimed_name: None,
+            is_replaced: false,
+            needs_upgrade: false,
             address: None,
             status: NodeStatus::default(),
             products: Box::default(),
         }
+    }
+
+    /// The role of the node's ticket. A seed counts as a machine.
+    pub fn role(&self) -> TicketRole {
+        self.claims.as_ref().map(|claims| claims.role).unwrap_or_default()
     }
 
     /// The gate that the node has reported as closed for a channel.

@@ -1,6 +1,7 @@
 //! Discovery of peers and their addresses.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
@@ -9,6 +10,7 @@ use updraft_protocol::peer::PeerId;
 
 use super::addresses::PeerAddresses;
 use super::{MAX_KNOWN, MAX_UNVERIFIED, NEWCOMER_DELAY_MS, NEWCOMER_PERIOD_MS, PeerManager, peer_of};
+use crate::io::Effect;
 use crate::io::addresses::ip_of;
 use crate::io::scope::{self, AddressScope};
 
@@ -24,6 +26,13 @@ impl PeerManager {
                 known.is_bootstrap = true;
                 known.addresses.add_configured(address);
             }
+        }
+    }
+
+    /// Makes the seeds of the access list bootstrap peers. A recovered seed is in no ticket.
+    pub(crate) fn add_seeds(&mut self, seeds: &BTreeSet<PeerId>) {
+        for seed in seeds.iter().filter(|seed| **seed != self.me) {
+            self.known.entry(seed.clone()).or_default().is_bootstrap = true;
         }
     }
 
@@ -167,18 +176,30 @@ impl PeerManager {
 
     /// Handles a dial at which the peer `found` responded instead of `expected`, by dialling `found` under its own id.
     /// `found` may be the same machine with a new key, such as a seed that was restored from a backup.
-    pub(crate) fn on_wrong_peer(&mut self, expected: &PeerId, found: &PeerId, address: &str) {
+    pub(crate) fn on_wrong_peer(
+        &mut self,
+        expected: &PeerId,
+        found: &PeerId,
+        address: &str,
+        now_ms: u64,
+        effects: &mut Vec<Effect>,
+    ) {
         let is_bootstrap = self.is_bootstrap(expected);
+        let is_refused = self.known.get(found).is_some_and(|known| known.has_refused);
         self.update_addresses(found, |known, _| {
             if is_bootstrap {
                 known.add_configured(address);
             } else {
                 known.add_verified(address);
             }
-            true
+            !is_refused
         });
         if let Some(known) = self.known.get_mut(expected) {
             known.replaced_by = Some(found.clone());
+        }
+        // A node with enough neighbours would never dial it, and so never find a recovered seed.
+        if is_bootstrap && self.candidates().any(|(peer, known)| peer == found && known.due_ms(true) <= now_ms) {
+            self.dial(found.clone(), now_ms, effects);
         }
     }
 }

@@ -117,7 +117,7 @@ impl DegreeControl {
 impl KnownPeer {
     /// Earliest time at which the peer may be dialled. `is_critical` means that this node has very few sessions, which
     /// shortens the backoff after pruning.
-    fn due_ms(&self, is_critical: bool) -> u64 {
+    pub(super) fn due_ms(&self, is_critical: bool) -> u64 {
         let pruned_ms = match self.pruned {
             Some((since_ms, _)) if is_critical => since_ms + CRITICAL_BACKOFF_MS,
             Some((_, until_ms)) => until_ms,
@@ -206,7 +206,7 @@ impl PeerManager {
     }
 
     /// Dials a peer, if it has an address that may be dialled now. Returns whether the dial was started.
-    fn dial(&mut self, peer: PeerId, now_ms: u64, effects: &mut Vec<Effect>) -> bool {
+    pub(super) fn dial(&mut self, peer: PeerId, now_ms: u64, effects: &mut Vec<Effect>) -> bool {
         let Some(known) = self.known.get(&peer) else { return false };
         let mut addresses = known.addresses.to_dial(&mut self.rng);
         addresses.retain(|address| !known.addresses.is_unverified(address) || self.unverified_dials.take(1, now_ms));
@@ -220,9 +220,10 @@ impl PeerManager {
     }
 
     /// Peers that could be dialled, now or later.
-    fn candidates(&self) -> impl Iterator<Item = (&PeerId, &KnownPeer)> {
+    pub(super) fn candidates(&self) -> impl Iterator<Item = (&PeerId, &KnownPeer)> {
         self.known.iter().filter(|(peer, known)| {
-            let has_address = !known.addresses.is_empty() && (!self.needs_grant || known.addresses.has_configured());
+            let has_address = !known.addresses.is_empty()
+                && (!self.needs_grant || known.is_bootstrap || known.addresses.has_configured());
             let is_in_use = self.sessions.contains_key(*peer) || self.dialing.contains_key(*peer);
             has_address && !is_in_use && !self.banned.contains(*peer)
         })

@@ -15,7 +15,7 @@ use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::limits::{MAX_HAVE_PIECES, MAX_QUEUED_REQUESTS, MAX_SESSION_ARTIFACTS};
 use updraft_protocol::manifest::Manifest;
-use updraft_protocol::names::Product;
+use updraft_protocol::members::Entitlement;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::{BlockRange, ControlMessage};
 
@@ -55,8 +55,7 @@ pub use self::views::{FetchEvent, FetchOutcome, LinkView, PeerArtifact, Transfer
 #[derive(Debug, Default)]
 struct TransferLink {
     class: PeerClass,
-    /// The products that the neighbour may receive; empty means all.
-    products: BTreeSet<Product>,
+    entitlement: Entitlement,
     /// The artifacts that the neighbour announced, by the number (handle) with which it refers to each.
     handles: BTreeMap<u32, Digest>,
     announced: BTreeSet<Digest>,

@@ -8,7 +8,7 @@ use updraft_protocol::members::{AdmissionPolicy, Member, MemberRole, Refusal, Si
 use updraft_protocol::peer::PeerId;
 
 use crate::common::admission::{AdmissionRequest, AdmissionResponse};
-use crate::engine::io::{Effect, Input};
+use crate::engine::io::{Effect, Input, SwarmInput, WaitingMachine};
 use crate::gateway::run_blocking;
 use crate::runtime::Runtime;
 use crate::runtime::api::http_backend::HttpBackend;
@@ -26,9 +26,18 @@ impl HttpBackend {
         let evaluating = run_blocking(move || {
             let private_keys = |role: &[PublicKey]| members_keys.signing_keys(role).unwrap_or_default();
             let verdict = policy.admit(&request.peer, &request.credential, wall_clock(), &private_keys);
-            verdict.map(|member| (request, member, policy))
+            let waiting = verdict.as_ref().err().and_then(|refusal| {
+                WaitingMachine::of(&policy, &request.peer, &request.credential, Some(address), *refusal, &private_keys)
+            });
+            (request, verdict, policy, waiting)
         });
-        let (request, member, policy) = evaluating.await?;
+        let (request, verdict, policy, waiting) = evaluating.await;
+        if let Some(machine) = waiting {
+            let refused = SwarmInput::Refused { peer: request.peer.clone(), machine: Box::new(machine) };
+            // Fails only while the node stops.
+            let _ = self.event_loop.input(Input::Swarm(refused)).await;
+        }
+        let member = verdict?;
         let (key, voucher) = self.key_for(&policy, &member, &request.artifact).unzip();
         let must_register = is_seed && member.role == MemberRole::Member;
         let grant = if must_register { self.register(&request.peer, address, member).await? } else { None };
@@ -40,9 +49,11 @@ impl HttpBackend {
     /// Returns the encryption key of an artifact, if the member is entitled to the artifact's product.
     fn key_for(&self, policy: &AdmissionPolicy, member: &Member, artifact: &Digest) -> Option<VouchedKey> {
         let view = self.view()?;
-        let allowed = policy.products_of(member);
-        let is_covered = |product| allowed.contains(product) || allowed.is_empty() && member.role != MemberRole::Guest;
-        view.products_of(artifact).any(is_covered).then(|| self.storage.key_to_send(artifact, &policy.keys))?
+        let entitlement = policy.entitlement_of(member);
+        // A repository that is open to guests as a whole encrypts nothing.
+        let needs_key = member.role != MemberRole::Guest || !policy.admits_guests;
+        let is_covered = view.owners_of(artifact).any(|(product, channel)| entitlement.permits(product, channel));
+        (needs_key && is_covered).then(|| self.storage.key_to_send(artifact, &policy.keys))?
     }
 
     /// Registers a member at this seed. Returns the member's new grant, or `None` if no new grant is due.

@@ -15,7 +15,7 @@ use updraft_protocol::tuf::RoleName;
 
 use crate::control::members::GuestsRequest;
 use crate::control::messages::{ErrorBody, ErrorCode};
-use crate::engine::io::{EventKind, Input, NodeEvent, SwarmEffect};
+use crate::engine::io::{EventKind, Input, NodeEvent, SwarmEffect, TicketRecord};
 use crate::engine::metadata::catalog::CatalogView;
 use crate::engine::publish::draft::is_online;
 use crate::publisher;
@@ -76,13 +76,16 @@ impl Runtime {
         Ok(found.into_iter().next().expect("there is one, or an error"))
     }
 
-    /// The secret of a ticket. The same claims make the same ticket.
-    pub(crate) fn pass(&self, claims: &TicketClaims) -> Result<TicketSecret, ErrorBody> {
+    /// Derives the secret of a ticket.
+    pub(crate) fn ticket_secret(
+        &self,
+        TicketRecord { claims, salt, .. }: &TicketRecord,
+    ) -> Result<TicketSecret, ErrorBody> {
         self.own_catalog()?;
         let key = self.members_key()?;
         let example = Grant::new(MemberRole::Member, claims.clone(), wall_clock());
         sign(&example, GrantSubject::Machine(&self.peer_id), &self.storage.repository, &key)?;
-        Ok(TicketSecret::new(claims, &self.storage.repository, &key))
+        Ok(TicketSecret::new(claims, *salt, &self.storage.repository, &key))
     }
 
     /// A token for a program that asks a node over HTTP. Without an end in its claims, it is valid until it is revoked.
@@ -92,7 +95,7 @@ impl Runtime {
         sign(&grant, GrantSubject::Bearer, &self.storage.repository, &self.members_key()?)
     }
 
-    /// Shuts machines and tickets out, everywhere. It is signed with `key`, or with one that is on this machine.
+    /// Revokes machines and tickets, everywhere. The notices are signed with `key`, or with one that is on this machine.
     pub(crate) async fn revoke(
         &mut self,
         entries: Vec<RevocationTarget>,
@@ -149,7 +152,7 @@ impl Runtime {
         Some(grant.sign(GrantSubject::Machine(peer), &self.storage.repository, &key.ok()?))
     }
 
-    /// The same, and tells the machine.
+    /// Signs a grant, and sends it to its machine.
     pub(crate) async fn grant(&mut self, peer: PeerId, grant: &Grant) {
         let Some(signed) = self.sign_grant(&peer, grant) else { return };
         if peer == self.peer_id {

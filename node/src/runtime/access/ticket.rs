@@ -1,26 +1,32 @@
 //! Issues tickets and tokens, the credentials that admit other machines.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::num::NonZeroU32;
 
-use updraft_protocol::members::{DEFAULT_TICKET, TicketClaims, TicketSecret};
-use updraft_protocol::names::Product;
-use updraft_protocol::node_status::Label;
+use updraft_protocol::limits::MAX_LABELS;
+use updraft_protocol::members::{DEFAULT_TICKET, TicketClaims, TicketRole, TicketSalt, TicketSecret};
+use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::ticket::Ticket;
+use updraft_protocol::time::UtcTime;
 use updraft_protocol::tuf::RoleName;
 
 use crate::config::address::with_quic;
 use crate::config::web_seed::WebSeedUrl;
-use crate::control::members::{TicketRequest, TokenRequest};
-use crate::control::messages::{ApiResponse, ErrorBody};
+use crate::control::members::{ProductScope, TicketChangeRequest, TicketRequest, TicketTerm, TokenRequest};
+use crate::control::messages::{ApiResponse, ErrorBody, ErrorCode};
 use crate::control::results::{TicketView, TokenView};
 use crate::control::views::Schema;
 use crate::engine::io::addresses::{identifies_network, ip_of};
 use crate::engine::io::scope::{AddressScope, scope_of};
+use crate::engine::io::{OperatorCommand, TicketChange, TicketRecord};
 use crate::platform::network::is_internal;
 use crate::runtime::Runtime;
-use crate::runtime::api::calls::{failure, unverified};
+use crate::runtime::api::calls::{CallHandler, CallResult, failure, unverified};
 use crate::runtime::startup::open::wall_clock;
+
+/// Default duration of a membership with an operator's ticket.
+const OPERATOR_MEMBERSHIP_S: u32 = 86_400;
 
 /// Selects from `all` the addresses that other machines can reach. If there are none, returns all addresses.
 fn reachable_addresses(all: Vec<String>, is_internal: impl Fn(IpAddr) -> bool) -> Vec<String> {
@@ -29,10 +35,36 @@ fn reachable_addresses(all: Vec<String>, is_internal: impl Fn(IpAddr) -> bool) -
     if wide.is_empty() { all } else { wide }
 }
 
+/// A response with a ticket or a token, and its entry for the register if it is new.
+pub(crate) type IssuedCredential = (ApiResponse, Option<TicketRecord>);
+
+fn expiry(valid_for_s: Option<NonZeroU32>) -> Option<UtcTime> {
+    valid_for_s.map(|seconds| wall_clock().plus_seconds(seconds.get().into()))
+}
+
+impl CallHandler {
+    /// Issues a ticket or a token, and enters it into the register.
+    pub(crate) async fn issue(
+        &self,
+        issue: impl FnOnce(&Runtime) -> Result<IssuedCredential, ErrorBody> + Send + 'static,
+    ) -> CallResult {
+        let (response, record) = self.event_loop.query(|runtime| issue(runtime)).await??;
+        if let Some(record) = record {
+            let needs_record = record.salt.is_some();
+            self.run_command(|_| Ok(OperatorCommand::RecordTicket(Box::new(record)))).await?;
+            // Other tickets are valid without their record, so a full disk or a lost bucket does not hold them up.
+            if needs_record {
+                self.wait_until_durable().await?;
+            }
+        }
+        Ok(response)
+    }
+}
+
 impl Runtime {
     /// Handles a ticket request. A seed issues a ticket; a peer only returns the ticket with which it joined.
-    pub(crate) fn issue_ticket(&self, request: &TicketRequest) -> Result<ApiResponse, ErrorBody> {
-        let secret = match &self.storage.ticket {
+    pub(crate) fn issue_ticket(&self, request: &TicketRequest) -> Result<IssuedCredential, ErrorBody> {
+        let record = match &self.storage.ticket {
             Some(_) if *request != TicketRequest::default() => {
                 let body = failure("this node is a peer, and can only print the ticket by which it joined");
                 return Err(body.with_hint("run this at the seed, or without options"));
@@ -41,12 +73,13 @@ impl Runtime {
                 let body = failure("this repository admits no guests");
                 return Err(body.with_hint("admit them with `updraft guests on`, or make a ticket without --guest"));
             }
-            None if !request.guest => Some(self.pass(&self.ticket_claims(request)?)?),
+            None if !request.guest => Some(self.ticket_record(self.ticket_claims(request)?)?),
             _ => None,
         };
+        let secret = record.as_ref().map(|record| self.ticket_secret(record)).transpose()?;
         let ticket = self.ticket(&request.addresses, &request.web_seeds, secret).ok_or_else(unverified)?;
         let widest = ticket.addresses.iter().map(|address| scope_of(address)).max();
-        Ok(ApiResponse::Ticket(TicketView {
+        let view = TicketView {
             schema: Schema,
             name: ticket.pass.as_ref().and_then(TicketSecret::claims).map(|claims| claims.ticket),
             fingerprint: ticket.fingerprint(),
@@ -54,41 +87,87 @@ impl Runtime {
             addresses: ticket.addresses.clone(),
             private: widest.is_some_and(|widest| widest < AddressScope::Global),
             ticket: ticket.to_string(),
-        }))
+        };
+        Ok((ApiResponse::Ticket(view), record))
     }
 
     fn ticket_claims(&self, request: &TicketRequest) -> Result<TicketClaims, ErrorBody> {
+        let TicketRequest { products, valid_for_s, max_machines, labels, role, .. } = request.clone();
+        if role == Some(TicketRole::Customer) && max_machines.is_none() && !request.once {
+            return Err(ErrorBody::new(ErrorCode::Usage, "a customer's ticket needs a number of machines")
+                .with_hint("add --machines N"));
+        }
         let name = request.name.clone().unwrap_or_else(|| DEFAULT_TICKET.parse().expect("a valid name"));
-        let mut claims = self.new_claims(name, &request.products, request.valid_for_s)?;
-        claims.member_for_s = request.member_for_s.map(NonZeroU32::get);
+        let terms = TicketChangeRequest { name, products, valid_for_s, max_machines, labels, role, unset: Vec::new() };
+        let mut claims = self.new_claims(&terms)?;
+        // Each run of a pipeline enrols anew, and must not stay listed for ever.
+        let default_s = claims.role.is_operator().then_some(OPERATOR_MEMBERSHIP_S);
+        claims.member_for_s = request.member_for_s.map(NonZeroU32::get).or(default_s);
         claims.once = request.once.then(getrandom::u64).transpose().map_err(failure)?;
         Ok(claims)
     }
 
-    /// Builds the claims for a new ticket or token called `name`. The claims are valid until that ticket or token is
-    /// closed or expires.
-    fn new_claims(
-        &self,
-        name: Label,
-        products: &[Product],
-        ttl_s: Option<NonZeroU32>,
-    ) -> Result<TicketClaims, ErrorBody> {
-        let view = self.engine.catalog().ok_or_else(unverified)?;
-        let is_unknown = |product: &&Product| view.trusted.signers(&RoleName::releases(product)).is_none();
-        if let Some(product) = products.iter().find(is_unknown) {
-            let body = failure(format!("there is no product {product}"));
-            return Err(body.with_hint("`updraft key list` shows a role for each product"));
+    /// The record of a new ticket. The same claims make the same ticket, unless that one's terms have been changed.
+    pub(crate) fn ticket_record(&self, claims: TicketClaims) -> Result<TicketRecord, ErrorBody> {
+        let mut record = TicketRecord::new(claims);
+        if record.claims.role.is_operator() {
+            let mut salt = [0; 32];
+            getrandom::fill(&mut salt).map_err(failure)?;
+            record.salt = Some(TicketSalt(salt));
         }
-        let number = self.engine.revoked().closed(name.as_str()).next;
-        let until = ttl_s.map(|seconds| wall_clock().plus_seconds(seconds.get().into()));
-        Ok(TicketClaims { products: products.iter().cloned().collect(), until, ..TicketClaims::new(name, number) })
+        if record.salt.is_some()
+            || self.engine.tickets().get(&record.key()).is_some_and(|known| known.claims != record.claims)
+        {
+            record.claims.origin = Some(getrandom::u64().map_err(failure)?);
+        }
+        Ok(record)
+    }
+
+    /// Checks the terms in a request.
+    pub(crate) fn ticket_change(&self, request: &TicketChangeRequest) -> Result<TicketChange, ErrorBody> {
+        let view = self.own_catalog()?;
+        let mut products: BTreeMap<Product, BTreeSet<Channel>> = BTreeMap::new();
+        for ProductScope { product, channel } in &request.products {
+            if view.trusted.signers(&RoleName::releases(product)).is_none() {
+                let body = failure(format!("there is no product {product}"));
+                return Err(body.with_hint("`updraft key list` shows a role for each product"));
+            }
+            let is_whole = request.products.iter().any(|other| other.product == *product && other.channel.is_none());
+            products.entry(product.clone()).or_default().extend(channel.clone().filter(|_| !is_whole));
+        }
+        if request.labels.len() > MAX_LABELS {
+            return Err(ErrorBody::new(ErrorCode::Usage, format!("a machine has at most {MAX_LABELS} labels")));
+        }
+        let applies = |term, is_given: bool| is_given || request.unset.contains(&term);
+        let change = TicketChange {
+            products: applies(TicketTerm::Only, !products.is_empty()).then_some(products),
+            until: applies(TicketTerm::For, request.valid_for_s.is_some()).then(|| expiry(request.valid_for_s)),
+            max_machines: applies(TicketTerm::Machines, request.max_machines.is_some())
+                .then(|| request.max_machines.map(NonZeroU32::get)),
+            labels: applies(TicketTerm::Label, !request.labels.is_empty())
+                .then(|| request.labels.iter().cloned().collect()),
+            role: request.role,
+        };
+        // A grant that is too long would lock its machine out.
+        self.ticket_secret(&TicketRecord::new(change.apply(&TicketClaims::new(request.name.clone(), 0))))?;
+        Ok(change)
+    }
+
+    /// Builds the claims for a new ticket or token. They are valid until that is closed or expires.
+    fn new_claims(&self, terms: &TicketChangeRequest) -> Result<TicketClaims, ErrorBody> {
+        let number = self.engine.revoked().closed(terms.name.as_str()).next;
+        Ok(self.ticket_change(terms)?.apply(&TicketClaims::new(terms.name.clone(), number)))
     }
 
     /// Issues a token that authorises HTTP requests to this node from another machine.
-    pub(crate) fn issue_token(&self, request: TokenRequest) -> Result<ApiResponse, ErrorBody> {
-        let claims = self.new_claims(request.name.clone(), &request.products, request.valid_for_s)?;
-        let token = self.token(&claims)?.to_string();
-        Ok(ApiResponse::Token(TokenView { schema: Schema, name: request.name, token }))
+    pub(crate) fn issue_token(&self, request: TokenRequest) -> Result<IssuedCredential, ErrorBody> {
+        let TokenRequest { name, products, valid_for_s } = request;
+        let products = products.into_iter().map(|product| ProductScope { product, channel: None }).collect();
+        let (max_machines, labels, role, unset) = Default::default();
+        let claims =
+            self.new_claims(&TicketChangeRequest { name, products, valid_for_s, max_machines, labels, role, unset })?;
+        let view = TokenView { schema: Schema, name: claims.ticket.clone(), token: self.token(&claims)?.to_string() };
+        Ok((ApiResponse::Token(view), Some(TicketRecord { is_token: true, ..TicketRecord::new(claims) })))
     }
 
     fn with_peer(&self, address: &str) -> String {

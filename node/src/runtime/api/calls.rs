@@ -158,8 +158,14 @@ impl CallHandler {
                 self.run_command(move |runtime| runtime.find_machine(&node).map(OperatorCommand::EndTurn)).await?;
                 self.query(|runtime| Ok(ApiResponse::Fleet(runtime.fleet()))).await
             }
-            ApiRequest::Ticket(request) => self.query(move |runtime| runtime.issue_ticket(&request)).await,
-            ApiRequest::Token(request) => self.query(move |runtime| runtime.issue_token(request)).await,
+            ApiRequest::Ticket(request) => self.issue(move |runtime| runtime.issue_ticket(&request)).await,
+            ApiRequest::Token(request) => self.issue(move |runtime| runtime.issue_token(request)).await,
+            ApiRequest::Tickets { offset } => {
+                self.query(move |runtime| runtime.list_tickets(offset).map(ApiResponse::Tickets)).await
+            }
+            ApiRequest::ChangeTicket(request) => self.change_ticket(request).await,
+            ApiRequest::Admit(request) => self.admit(request).await,
+            ApiRequest::ChangeMachine { node, change } => self.change_machine(node, change).await,
             ApiRequest::Revoke(request) if request.undo => self.undo_revocations(request).await,
             ApiRequest::Revoke(request) => self.revoke(request, files.next()).await,
             ApiRequest::Guests(request) => {
@@ -330,6 +336,8 @@ impl Runtime {
         warnings.extend(self.engine.subscriptions().iter().filter_map(Subscription::left_behind));
         if self.config.role == NodeRole::Seed {
             warnings.extend(self.pause_warnings());
+            warnings.extend(self.engine.expiry_warning(self.now().wall));
+            warnings.extend(self.engine.waiting_warning());
         }
         warnings
     }

@@ -26,13 +26,13 @@ mod undo;
 const MAX_CANDIDATES: usize = 9;
 
 /// Whether `wanted` is the machine's name or id.
-fn matches_name(peer: &PeerId, name: Option<&Label>, wanted: &str) -> bool {
+pub(crate) fn matches_name(peer: &PeerId, name: Option<&Label>, wanted: &str) -> bool {
     name.is_some_and(|name| name.as_str() == wanted) || trust::matches_id(peer, wanted)
 }
 
 /// Picks the machine that `name` refers to from the candidates in `found`. An id takes precedence over a name: a
-/// machine chooses its own name, and could hide another machine by using that machine's id as its name.
-fn unique_match(mut found: Vec<PeerId>, name: &str) -> Result<PeerId, ErrorBody> {
+/// machine proposes its own name, and could hide another machine by using that machine's id as its name.
+pub(crate) fn unique_match(mut found: Vec<PeerId>, name: &str) -> Result<PeerId, ErrorBody> {
     if found.iter().any(|peer| trust::matches_id(peer, name)) {
         found.retain(|peer| trust::matches_id(peer, name));
     }

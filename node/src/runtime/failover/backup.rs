@@ -297,6 +297,12 @@ pub(in crate::runtime) fn has_key(data_dir: &Path) -> bool {
     data_dir.join(KEY_FILE).exists()
 }
 
+/// Deletes the backup key, so that the next bucket gets a new one. Returns whether there was one.
+pub(in crate::runtime) fn remove_key(data_dir: &Path) -> Result<bool, FailoverError> {
+    let path = data_dir.join(KEY_FILE);
+    atomic::remove(&path).map_err(|error| failed(&path, &error))
+}
+
 /// Saves the backup key that came from another seed.
 pub(super) fn save_key(data_dir: &Path, text: &str) -> Result<(), FailoverError> {
     let path = data_dir.join(KEY_FILE);

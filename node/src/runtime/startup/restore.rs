@@ -203,6 +203,8 @@ pub(crate) fn restore(
     let (mut engine, mut effects) = Engine::restore(config, found, now)?;
     let before = SavedState {
         nodes: if is_seed { storage.state.nodes()? } else { Vec::new() },
+        tickets: storage.state.tickets()?,
+        overrides: storage.state.overrides()?,
         turns: storage.state.turns()?,
         devices: storage.state.devices()?,
         pins: storage.state.pins()?,

@@ -198,6 +198,8 @@ impl DiskWorker {
                     Ok(())
                 });
             }
+            StoreEffect::SaveTickets(records) => self.write(move |state| state.put_tickets(&records)),
+            StoreEffect::SaveOverrides(all) => self.write(move |state| state.put_overrides(&all)),
             StoreEffect::SaveDevice(device, record) => {
                 self.write(move |state| state.put_device(&device, &record));
             }

@@ -45,15 +45,15 @@ pub(crate) type VouchedKey = (ArtifactKey, Option<Signed>);
 
 /// Loads a seed's secret, or generates it on first use.
 fn secret(state: &StateDb) -> Result<hmac::Key, OpenError> {
-    let secret = if let Some(secret) = state.artifact_secret()? {
-        secret
-    } else {
-        let mut secret = [0; 32];
-        getrandom::fill(&mut secret).map_err(|error| PublishError::from(KeysError::Random(error)))?;
-        state.put_artifact_secret(&secret)?;
-        secret
-    };
+    let secret = state.artifact_secret()?.map_or_else(|| new_secret(state), Ok)?;
     Ok(hmac::Key::new(hmac::HMAC_SHA256, &secret))
+}
+
+fn new_secret(state: &StateDb) -> Result<[u8; 32], OpenError> {
+    let mut secret = [0; 32];
+    getrandom::fill(&mut secret).map_err(|error| PublishError::from(KeysError::Random(error)))?;
+    state.put_artifact_secret(&secret)?;
+    Ok(secret)
 }
 
 impl ArtifactKeys {
@@ -82,6 +82,15 @@ impl ArtifactKeys {
         })
     }
 
+    /// Replaces a seed's secret from its next start on. The keys of `artifacts` stay, because mirrors have these
+    /// encrypted already. Blocks on the disk.
+    pub(crate) fn replace_secret(&self, artifacts: impl Iterator<Item = Digest>) -> Result<(), OpenError> {
+        for (artifact, key) in artifacts.filter_map(|artifact| Some((artifact, self.get(&artifact)?))) {
+            self.state.put_vouched_key(&artifact, &(key, None))?;
+        }
+        new_secret(&self.state).map(drop)
+    }
+
     /// Returns the key with which to encrypt an artifact; `None` until one has come that the seed vouches for.
     pub(crate) fn get(&self, artifact: &Digest) -> Option<ArtifactKey> {
         let vouched = lock(&self.vouched).get(artifact).map(|(key, _)| *key);
@@ -100,11 +109,11 @@ impl ArtifactKeys {
     /// Returns all encryption keys that neighbours have sent for an artifact. A seed returns the one key that it
     /// derives itself.
     pub(crate) fn all(&self, artifact: &Digest) -> Vec<ArtifactKey> {
+        let vouched = lock(&self.vouched).get(artifact).map(|(key, _)| *key);
         if let Some(secret) = &self.secret {
             let key = hmac::sign(secret, artifact.as_bytes());
-            return vec![ArtifactKey(key.as_ref().try_into().expect("SHA-256 has 32 bytes"))];
+            return vec![vouched.unwrap_or(ArtifactKey(key.as_ref().try_into().expect("SHA-256 has 32 bytes")))];
         }
-        let vouched = lock(&self.vouched).get(artifact).map(|(key, _)| *key);
         let received = lock(&self.received);
         let others =
             received.get(artifact).into_iter().flatten().map(|(_, key)| *key).filter(|key| Some(*key) != vouched);
@@ -147,7 +156,7 @@ impl NodeStorage {
     /// The key of an artifact for another node, with its voucher if there is one. `role` are the keys of `members`.
     pub(crate) fn key_to_send(&self, artifact: &Digest, role: &[PublicKey]) -> Option<VouchedKey> {
         let keys = &self.artifact_keys;
-        let stored = lock(&keys.vouched).get(artifact).cloned();
+        let stored = lock(&keys.vouched).get(artifact).filter(|_| keys.secret.is_none()).cloned();
         stored.or_else(|| {
             let key = keys.all(artifact).into_iter().next()?;
             let signer = keys.secret.as_ref().and_then(|_| self.members_keys.signing_keys(role).ok()?.pop());

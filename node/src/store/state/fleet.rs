@@ -1,13 +1,17 @@
 //! The records of the devices that update from this node and, at a seed, of the nodes in its fleet.
 
+use updraft_protocol::members::MachineOverrides;
 use updraft_protocol::peer::PeerId;
 
 use super::{StateDb, StateError, facts, to_json};
-use crate::engine::io::{DeviceKey, DeviceRecord, NodeRecord};
+use crate::engine::io::{DeviceKey, DeviceRecord, NodeRecord, TicketRecord};
 
 /// Database key prefixes of node records and of device records.
 const NODE: &str = "node ";
 const DEVICE: &str = "device ";
+/// Database key prefixes of the register. 0.1.0 rewrites a node record without the fields that it does not know.
+const TICKET: &str = "ticket ";
+const OVERRIDES: &str = "overrides ";
 
 fn device_key(device: &DeviceKey) -> String {
     format!("{DEVICE}{}", to_json(device))
@@ -39,8 +43,33 @@ impl StateDb {
             for (peer, node) in updated {
                 facts::put(transaction, &format!("{NODE}{peer}"), &to_json(node))?;
             }
-            removed.iter().try_for_each(|peer| facts::remove(transaction, &format!("{NODE}{peer}")))
+            let mut keys = removed.iter().flat_map(|peer| [format!("{NODE}{peer}"), format!("{OVERRIDES}{peer}")]);
+            keys.try_for_each(|key| facts::remove(transaction, &key))
         })
+    }
+
+    pub(crate) fn put_tickets(&self, records: &[TicketRecord]) -> Result<(), StateError> {
+        self.write(|transaction| {
+            records
+                .iter()
+                .try_for_each(|record| facts::put(transaction, &format!("{TICKET}{}", record.key()), &to_json(record)))
+        })
+    }
+
+    pub(crate) fn tickets(&self) -> Result<Vec<TicketRecord>, StateError> {
+        Ok(self.facts::<u64, _>(TICKET)?.into_iter().map(|(_, record)| record).collect())
+    }
+
+    pub(crate) fn put_overrides(&self, all: &[(PeerId, MachineOverrides)]) -> Result<(), StateError> {
+        self.write(|transaction| {
+            all.iter().try_for_each(|(peer, overrides)| {
+                facts::put(transaction, &format!("{OVERRIDES}{peer}"), &to_json(overrides))
+            })
+        })
+    }
+
+    pub(crate) fn overrides(&self) -> Result<Vec<(PeerId, MachineOverrides)>, StateError> {
+        self.facts(OVERRIDES)
     }
 
     /// Loads the seed's records of all nodes in its fleet. Records that this version of Updraft cannot read are
@@ -73,7 +102,7 @@ mod tests {
         let followed = ("app".parse().expect("a name"), "stable".parse().expect("a name"));
         let record = ProductRecord { runs: Some(Version::new(0, 9, 0)), last: Some(last), ..ProductRecord::default() };
         let products = [(followed, record)].into_iter().collect();
-        NodeRecord { may_vote_since: Some(at), products, ..NodeRecord::new(at) }
+        NodeRecord { products, ..NodeRecord::new(at) }
     }
 
     #[test]

@@ -10,11 +10,15 @@ const TABLES: [(&str, &[&str]); 3] =
     [("facts", &["key", "value"]), ("history", &["entry"]), ("seen_targets", &["path", "entry"])];
 
 /// Key prefixes of the facts that belong to the repository.
-const FACT_PREFIXES: [&str; 11] = [
+const FACT_PREFIXES: [&str; 15] = [
     "repository",
     "membership",
     "turn ",
     "artifact_secret",
+    "vouched_keys/",
+    "has_vouched_keys",
+    "ticket ",
+    "overrides ",
     "signed_at",
     "floors",
     "known_peers",

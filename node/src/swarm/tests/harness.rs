@@ -272,7 +272,11 @@ pub(super) async fn connect(dialler: &mut SwarmNode, listener: &mut SwarmNode) {
 /// The transports of an enrolled node.
 pub(super) fn transports(identity: &SwarmIdentity) -> Boxed<(libp2p::PeerId, StreamMuxerBox)> {
     let keypair = &identity.keypair;
-    let doorkeeper = AdmissionControl::new(keypair.public().to_peer_id(), Arc::new(|_: &[PublicKey]| Vec::new()));
+    let doorkeeper = AdmissionControl::new(
+        keypair.public().to_peer_id(),
+        Arc::new(|_: &[PublicKey]| Vec::new()),
+        tokio::sync::mpsc::channel(1).0,
+    );
     doorkeeper.set_policy(Arc::new(policy(&identity.peer_id(), MemberRole::Member)));
     let transports = transport::build(keypair, 1, &Arc::default(), OwnAddresses::default(), &doorkeeper);
     transports.expect("they can be set up")

@@ -28,7 +28,7 @@ pub fn member() -> Member {
 /// Like [`member`], with a ticket of other claims.
 pub fn member_with(claims: TicketClaims) -> Member {
     let role = MemberRole::Member;
-    Member { role, grant: Some(Grant { role, claims, expires: None, serial: 0 }), is_new: false }
+    Member::new(role, Some(Grant { role, claims, expires: None, serial: 0 }), false)
 }
 
 impl TestRepository {
@@ -53,7 +53,7 @@ impl TestRepository {
             addresses,
             web_seeds: Vec::new(),
             members_key: key.public().ed25519_bytes().expect("all test keys are"),
-            pass: Some(TicketSecret::new(claims, &self.id, &key)),
+            pass: Some(TicketSecret::new(claims, None, &self.id, &key)),
         }
     }
 
@@ -66,14 +66,14 @@ impl TestRepository {
     pub fn admission_policy(&self, me: &PeerId, role: MemberRole, now: UtcTime) -> AdmissionPolicy {
         // A joining node trusts the seeds of its ticket.
         let grant = (role == MemberRole::Member).then(|| self.grant(me, claims(DEFAULT_TICKET), now));
-        let register = EnrolmentRegister { members: Arc::default(), used: Arc::default(), is_up_to_date: true };
+        let register = EnrolmentRegister { is_up_to_date: true, ..EnrolmentRegister::default() };
         AdmissionPolicy {
             repository: self.id,
             keys: vec![self.members_key().public()],
             not_before: UtcTime::from_unix(0),
             admits_guests: false,
             role,
-            credential: Credential { grant, claim: None },
+            credential: Credential { grant, ..Credential::default() },
             seeds: BTreeSet::new(),
             revoked: Arc::default(),
             register: (role == MemberRole::Seed).then_some(register),

@@ -68,7 +68,7 @@ fn a_seed_that_the_list_does_not_name_is_none() {
     // A thief of the key `members` gives a machine the grant of a seed.
     let grant = Grant::new(MemberRole::Seed, claims("seed"), network.wall());
     let grant = grant.sign(GrantSubject::Machine(network.id(2)), &repository.id, &repository.members_key());
-    let forged = Credential { grant: Some(grant), claim: None };
+    let forged = Credential { grant: Some(grant), ..Credential::default() };
     let admit =
         |peer, credential| network.admission(1).admit(network.id(peer), credential, network.wall(), &|_| Vec::new());
     assert_eq!(admit(2, &forged).map(|member| member.role), Ok(MemberRole::Member));

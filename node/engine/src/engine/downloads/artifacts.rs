@@ -34,7 +34,7 @@ impl Engine {
         self.wanted.add_manifest(manifest);
         let artifact = *manifest.artifact();
         let is_tracked = self.fetch.add(artifact, manifest.clone(), have);
-        self.find_products_of(&artifact);
+        self.find_owners_of(&artifact);
         self.effects.extend(self.fetch.announce(&artifact).effects.into_iter().map(Effect::Swarm));
         is_tracked
     }

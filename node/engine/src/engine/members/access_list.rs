@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use updraft_protocol::key::PublicKey;
 use updraft_protocol::members::{
-    AccessHash, AccessHashes, AccessList, MAX_ACCESS_HASHES, Revocation, RevocationTarget, Revoked,
+    AccessHash, AccessHashes, AccessList, MAX_ACCESS_HASHES, MAX_FORMER_KEYS, Revocation, RevocationTarget, Revoked,
 };
 use updraft_protocol::peer::PeerId;
 
@@ -50,11 +50,9 @@ impl Engine {
     pub fn view_to_sign(&self, view: &Arc<CatalogView>) -> Arc<CatalogView> {
         let (access, signed) = (&self.members.access, view.trusted.access_list());
         let mut next = AccessList::clone(&signed);
-        // A thief of the old key may have named seeds.
-        if self.members.replaced_ms.is_some() {
-            next.seeds.clear();
-        }
-        next.seeds.insert(self.config.me.clone());
+        // Seeds that share a bucket have one identity. Any other one is an earlier identity, or a thief's.
+        next.seeds = [self.config.me.clone()].into();
+        next.outdated.0 = self.calls().collect();
         next.revoked.0.retain(|hash| !access.removed.contains(hash));
         for (hashes, more) in
             [(&mut next.revoked.0, self.members.revoked.noticed()), (&mut next.undone.0, &access.undone)]
@@ -72,9 +70,8 @@ impl Engine {
     /// Whether the seed should sign now only for the sake of the access list.
     pub(in crate::engine) fn is_access_list_due(&self) -> bool {
         let (revoked, list) = (&self.members.revoked, self.members.revoked.list());
-        let is_unknown_seed = !list.seeds.is_empty() && !list.seeds.contains(&self.config.me);
-        let has_foreign_seed = self.members.replaced_ms.is_some() && list.seeds.len() > 1;
-        is_unknown_seed || has_foreign_seed || revoked.unlisted() > 0 && list.revoked.0.len() < MAX_PROMPT_HASHES
+        let has_news = || revoked.unlisted() > 0 || self.calls().any(|call| !list.outdated.0.contains(&call));
+        list.seeds.iter().any(|seed| *seed != self.config.me) || list.revoked.0.len() < MAX_PROMPT_HASHES && has_news()
     }
 
     /// Whether an operator has undone a notice.
@@ -116,6 +113,7 @@ impl Engine {
             self.members.has_unsaved = true;
         }
         self.peers.forget_refusals();
+        self.answer_call(now);
     }
 
     /// Replaces the revocations by `list` and those notices that `keeps` selects.
@@ -150,7 +148,14 @@ impl Engine {
 
     /// Notes keys that a rotation has replaced. A seed with neighbours has heard their notices already.
     pub(super) fn retire_keys(&mut self, keys: &[&PublicKey]) {
-        if self.config.is_seed && self.peers.ready().is_empty() {
+        if !self.config.is_seed {
+            return;
+        }
+        let members = &mut self.members;
+        members.key_generation += 1;
+        members.former_keys.extend(keys.iter().copied().cloned());
+        members.former_keys.drain(..members.former_keys.len().saturating_sub(MAX_FORMER_KEYS));
+        if self.peers.ready().is_empty() {
             self.members.access.retired_keys.extend(keys.iter().filter_map(|key| key.ed25519_bytes()));
             self.members.access.retired_until_ms = None;
         }

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use updraft_protocol::members::{
-    Grant, GrantSubject, Member, MemberRole, Revocation, RevocationTarget, Signed, TicketClaims,
+    Entitlement, Grant, GrantSubject, Member, MemberRole, Revocation, RevocationTarget, Signed, TicketClaims,
 };
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
 
 use crate::engine::Engine;
-use crate::io::{Effect, EventKind, Now};
+use crate::io::{Effect, EventKind, Now, SwarmEffect};
 
 /// Interval at which a seed requests its own grant again, as the key may be locked.
 const OWN_GRANT_RETRY_MS: u64 = 60_000;
@@ -24,7 +24,14 @@ impl Engine {
         let is_valid = |(_, grant): &(Signed, Grant)| !grant.is_over(time) && !members.revoked.ends(&grant.claims);
         let newest_first = || members.offered.iter().chain(&members.signed).filter_map(open);
         let (signed, grant) = newest_first().find(is_valid).or_else(|| newest_first().next()).unzip();
+        let entitlement = |grant: &Option<Grant>| grant.as_ref().map(|grant| grant.claims.entitlement());
+        if entitlement(&self.members.grant).zip(entitlement(&grant)).is_some_and(|(old, new)| old != new) {
+            // An entitlement is fixed for a session.
+            let sessions = self.peers.sessions().keys().cloned();
+            self.effects.extend(sessions.map(|peer| SwarmEffect::Disconnect { peer }.into()));
+        }
         self.members.grant = grant;
+        self.merge_labels();
         if signed.is_some() && signed != self.members.signed {
             self.members.signed = signed;
             self.save_membership();
@@ -47,11 +54,8 @@ impl Engine {
     /// Requests a seed's own grant, if it is missing or due.
     pub(super) fn renew_own_grant(&mut self, now: Now) {
         let time = self.grant_clock(now);
-        // There may be a ticket of that name. With this number, the grant does not end with it.
-        let new =
-            || Grant::new(MemberRole::Seed, TicketClaims::new("seed".parse().expect("a valid name"), u32::MAX), time);
         let own = self.members.grant.as_ref().filter(|grant| !grant.is_over(time));
-        let next = own.map_or_else(|| Some(new()), |grant| grant.renewed(time));
+        let next = own.map_or_else(|| Some(Grant::of_seed(time)), |grant| grant.renewed(time));
         let is_asked = self.members.asked_ms.is_some_and(|asked_ms| now.mono_ms < asked_ms + OWN_GRANT_RETRY_MS);
         if let Some(grant) = next.filter(|_| !is_asked && !self.members.keys.is_empty()) {
             self.members.asked_ms = Some(now.mono_ms);
@@ -59,42 +63,62 @@ impl Engine {
         }
     }
 
-    /// Enrols a machine that came with a ticket. Returns false if another one has just used the single-use ticket, or
-    /// the ticket was closed.
+    /// Enrols a machine that came with a ticket. Returns false if the ticket has become full or was closed
+    /// meanwhile.
     pub(in crate::engine) fn admit(&mut self, peer: &PeerId, address: &str, member: &Member, now: Now) -> bool {
         let Some(Grant { claims, .. }) = member.grant.as_ref().filter(|_| member.is_new) else { return true };
         if self.fleet.registry.claims().get(peer) == Some(claims) {
             return true;
         }
-        let user = claims.once.and_then(|once| self.members.used.get(&once));
-        if user.is_some_and(|user| user != peer) || self.members.revoked.closes(claims) {
+        if self.register().is_full(peer, claims) || self.members.revoked.closes(claims) {
             return false;
         }
         if let Some(once) = claims.once {
             Arc::make_mut(&mut self.members.used).insert(once, peer.clone());
             self.save_membership();
         }
-        self.supersede_grants(peer, claims, now);
         let text = format!("{peer} joined with the ticket {} from {address}", claims.ticket);
         self.emit(EventKind::MemberJoined, Some(peer), text);
-        self.fleet.registry.enrol(peer, claims.clone(), now.wall);
+        self.enrol(peer, claims.clone(), now);
+        self.check_growth(claims, now.wall);
         true
     }
 
-    /// Revokes the earlier grants of a machine that has changed its ticket or lost a product. They would otherwise be
-    /// valid for a year, whatever happens to the new ticket.
-    fn supersede_grants(&mut self, peer: &PeerId, new: &TicketClaims, now: Now) {
-        let Some(old) = self.fleet().get(peer).and_then(|node| node.claims.as_ref()) else { return };
-        let keeps_products =
-            new.products.is_empty() || !old.products.is_empty() && old.products.is_subset(&new.products);
-        if old.ticket != new.ticket || !keeps_products {
-            let serial = self.valid_serial(peer);
-            self.members.serials.insert(peer.clone(), serial.saturating_add(1));
-            self.sign_revocations(vec![Revocation {
-                target: RevocationTarget::Grant { peer: peer.clone(), serial },
-                at: now.wall,
-            }]);
+    pub(super) fn enrol(&mut self, peer: &PeerId, claims: TicketClaims, now: Now) {
+        self.members.waiting.remove(peer);
+        self.save_tickets(self.unknown_tickets([&claims].into_iter()));
+        self.supersede_grants(&[(peer.clone(), claims.clone())], now);
+        self.fleet.registry.enrol(peer, claims, now.wall);
+    }
+
+    /// Gives machines new grants after a change of their claims: at once if they are connected, and otherwise when the
+    /// access list has called them.
+    pub(in crate::engine) fn claims_changed(&mut self, peers: Vec<PeerId>, now: Now) {
+        for peer in &peers {
+            self.reissue_grant(peer);
         }
+        self.save_fleet();
+        self.update_admission_policy(now);
+        self.renew_grants(now);
+        let with_overrides = |peer: PeerId| (peer.clone(), self.overrides_of(&peer).cloned().unwrap_or_default());
+        self.set_overrides(peers.into_iter().map(with_overrides).collect(), now);
+    }
+
+    /// Revokes the earlier grants of those machines that change their ticket or lose a right with these claims. The grants
+    /// would otherwise be valid for a year, whatever happens to the new ticket.
+    pub(super) fn supersede_grants(&mut self, machines: &[(PeerId, TicketClaims)], now: Now) {
+        let mut notices = Vec::new();
+        for (peer, new) in machines {
+            let Some(old) = self.fleet().get(peer).and_then(|node| node.claims.as_ref()) else { continue };
+            let ends_earlier = new.until.is_some_and(|new| old.until.is_none_or(|old| new < old));
+            if old.ticket != new.ticket || ends_earlier || !new.entitlement().includes(&old.entitlement()) {
+                let serial = self.valid_serial(peer);
+                self.members.serials.insert(peer.clone(), serial.saturating_add(1));
+                notices
+                    .push(Revocation { target: RevocationTarget::Grant { peer: peer.clone(), serial }, at: now.wall });
+            }
+        }
+        self.sign_revocations(notices);
     }
 
     /// The serial number of a machine's next grant.
@@ -116,31 +140,49 @@ impl Engine {
     /// The first grant of a machine, or a renewal that is due.
     fn next_grant(&self, peer: &PeerId, member: &Member, now: Now) -> Option<Grant> {
         let (grant, time) = (member.grant.as_ref()?, self.grant_clock(now));
-        let new = || Grant { serial: self.valid_serial(peer), ..Grant::new(grant.role, grant.claims.clone(), time) };
+        let claims = || self.fleet.registry.claims().get(peer).unwrap_or(&grant.claims).clone();
+        let new = || Grant { serial: self.valid_serial(peer), ..Grant::new(grant.role, claims(), time) };
         if member.is_new { Some(new()) } else { grant.renewed(time) }
     }
 
     /// Gives the members that are connected their next grants.
     pub(in crate::engine) fn renew_grants(&mut self, now: Now) {
-        let members = self.peers.sessions().iter().filter(|(_, session)| session.member.role == MemberRole::Member);
+        let is_due = |member: &Member| member.role == MemberRole::Member && !self.is_stale(member);
+        let members = self.peers.sessions().iter().filter(|(_, session)| is_due(&session.member));
         let due =
             members.filter_map(|(peer, session)| Some((peer.clone(), self.next_grant(peer, &session.member, now)?)));
         for (peer, grant) in due.collect::<Vec<_>>() {
+            let before = self.entitlement_of(&peer);
             if let Some(session) = self.peers.session_mut(&peer) {
-                (session.member.grant, session.member.is_new) = (Some(grant.clone()), false);
+                session.member = Member::new(MemberRole::Member, Some(grant.clone()), false);
             }
-            self.push(Effect::Grant { peer, grant });
+            self.push(Effect::Grant { peer: peer.clone(), grant });
+            // An entitlement is fixed for a session.
+            if before != self.entitlement_of(&peer) {
+                self.fetch.set_entitlement(&peer, Entitlement::NONE);
+                self.push(SwarmEffect::Disconnect { peer });
+            }
         }
+    }
+
+    /// Whether a node was admitted by a key that has been replaced since.
+    fn is_stale(&self, member: &Member) -> bool {
+        member.signer.as_ref().is_some_and(|signer| !self.members.keys.contains(signer))
     }
 
     /// Marks the enrolled machines for new grants after a key rotation. Other machines may come from a thief of the old
     /// key.
     pub(super) fn reissue_grants(&mut self) {
         self.members.asked_ms = None;
-        for peer in self.fleet.registry.claims().keys() {
-            if let Some(session) = self.peers.session_mut(peer) {
-                session.member.is_new = true;
-            }
+        for peer in self.peers.sessions().keys().cloned().collect::<Vec<_>>() {
+            self.reissue_grant(&peer);
+        }
+    }
+
+    fn reissue_grant(&mut self, peer: &PeerId) {
+        if let Some(session) = self.peers.session_mut(peer).filter(|_| self.fleet.registry.claims().contains_key(peer))
+        {
+            (session.member.is_new, session.member.signer) = (true, None);
         }
     }
 }

@@ -310,10 +310,13 @@ impl Engine {
     /// Moves the revoked machines from a seed's fleet to its record of them.
     pub(in crate::engine) fn forget_revoked(&mut self) {
         let revoked = &self.members.revoked;
+        self.members.waiting.retain(|peer, machine| !revoked.is_revoked(peer, Some(&machine.claims)));
         let gone = self.fleet().iter().filter(|(peer, node)| revoked.is_revoked(peer, node.claims.as_ref()));
         let gone: Vec<PeerId> = gone.map(|(peer, _)| peer.clone()).collect();
         for peer in gone {
-            if let Some(claims) = self.fleet.registry.claims().get(&peer).cloned() {
+            if let Some(claims) =
+                self.fleet().get(&peer).filter(|node| !node.is_known_by_grant).and_then(|node| node.claims.clone())
+            {
                 let name = self.fleet().get(&peer).and_then(|node| node.status.name.clone());
                 self.members.access.revoked_machines.insert(peer.clone(), RevokedMachineRecord { name, claims });
                 self.members.has_unsaved = true;

@@ -68,7 +68,7 @@ impl Machine {
             addresses: vec![format!("/ip4/192.0.2.1/tcp/1/p2p/{}", peer(SEED))],
             web_seeds: Vec::new(),
             members_key: public(1),
-            pass: Some(TicketSecret::new(&claims(), &repository(), &key(1))),
+            pass: Some(TicketSecret::new(&claims(), None, &repository(), &key(1))),
         };
         let config = EngineConfig {
             me: peer(0),
@@ -109,7 +109,7 @@ impl Machine {
     }
 
     fn meet(&mut self, number: u32, role: MemberRole) {
-        let member = Member { role, grant: None, is_new: false };
+        let member = Member::new(role, None, false);
         let address = format!("/ip4/192.0.2.{number}/tcp/1");
         self.hear(Input::Swarm(SwarmInput::Connected { peer: peer(number), address, outbound: true, member }));
         self.hear_from(number, ControlMessage::Hello(Hello::default()));

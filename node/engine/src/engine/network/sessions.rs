@@ -44,11 +44,12 @@ impl Engine {
             SwarmInput::DialFailed { peer, addresses, reason, refusal } => {
                 self.dial_failed(&peer, &addresses, &reason, refusal, now);
             }
+            SwarmInput::Refused { peer, machine } => self.on_refused(&peer, *machine),
             SwarmInput::ObservedAt { peer, address } => {
                 self.peers.on_observed_address(&peer, &address, &mut self.effects);
             }
             SwarmInput::WrongPeer { expected, found, address } => {
-                self.peers.on_wrong_peer(&expected, &found, &address);
+                self.peers.on_wrong_peer(&expected, &found, &address, now.mono_ms, &mut self.effects);
             }
             SwarmInput::Discovered { peer, addresses, source } => match source {
                 DiscoverySource::Identify { remote } => {
@@ -198,7 +199,7 @@ impl Engine {
         self.on_head(peer, head, sha256, now);
         self.gossip_evidence(Some(peer));
         self.send_brakes(peer);
-        self.fetch.set_products(peer, &self.products_of_peer(peer));
+        self.fetch.set_entitlement(peer, self.entitlement_of(peer));
         let outcome = self.fetch.connected(peer, self.peers.is_seed(peer));
         self.classify_peer(peer);
         self.apply_outcome(outcome, now);
@@ -213,6 +214,13 @@ impl Engine {
             ControlMessage::Hello(hello) => self.on_hello(peer, hello, now),
             // A new member receives its grant before the hello.
             ControlMessage::Grant(signed) if self.peers.is_seed(peer) => self.granted(signed, now),
+            // A recovered seed is none for this node until its metadata is here.
+            ControlMessage::Grant(_)
+                if self
+                    .peers
+                    .member(peer)
+                    .and_then(|member| member.grant.as_ref())
+                    .is_some_and(|grant| grant.role == MemberRole::Seed) => {}
             _ if !self.peers.is_ready(peer) => self.record_fault(peer, "spoke before its hello", now),
             ControlMessage::Head { root_version, timestamp_version, timestamp_sha256 } => {
                 let head = HeadVersions { root: root_version, timestamp: timestamp_version };
@@ -235,6 +243,7 @@ impl Engine {
                 }
                 self.peers.dial_due(now.mono_ms, &mut self.effects);
             }
+            ControlMessage::Overrides(overrides) if self.peers.is_seed(peer) => self.on_overrides(&overrides, now),
             ControlMessage::Brake(signed) => self.on_brake(Some(peer), &signed, now),
             ControlMessage::Revoked(entries) => self.on_revoked(Some(peer), entries, now),
             message @ (ControlMessage::AskTurn { .. } | ControlMessage::Turn { .. }) => {

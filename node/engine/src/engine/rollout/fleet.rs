@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use semver::Version;
 use updraft_protocol::digest::Digest;
-use updraft_protocol::members::MemberRole;
+use updraft_protocol::members::legacy::is_legacy_machine;
+use updraft_protocol::members::{MemberRole, TicketRole};
 use updraft_protocol::names::Product;
 use updraft_protocol::node_status::{Label, NodeStatus};
 use updraft_protocol::outcome::{InstallOutcome, InstallReport, truncate_message};
@@ -22,7 +23,8 @@ use crate::fleet::counters::FleetCounters;
 use crate::fleet::impact::MAX_NAMED_MACHINES;
 use crate::fleet::listener_uptime::ListenerUptime;
 use crate::fleet::machine_status::MachinePresence;
-use crate::fleet::registry::{NodeRegistry, ReportedAttempt};
+use crate::fleet::registry::{NameTransfer, NodeRegistry, ReportedAttempt};
+use crate::fleet::tally::TicketKey;
 use crate::io::addresses::ip_of;
 use crate::io::token_bucket::{TokenBucket, TokenRate};
 use crate::io::{CommandRefusal, Effect, EventKind, NodeEvent, NodeRecord, Now, StoreEffect};
@@ -35,6 +37,8 @@ const SCAN_INTERVAL_MS: u64 = 2_000;
 const WRITE_BATCH_NODES: usize = 512;
 /// Least interval between two alarms for one unhealthy release. A fault of a database makes all machines unhealthy.
 const UNHEALTHY_ALARM_INTERVAL_MS: u64 = 3_600_000;
+/// Maximum number of tickets that raise an alarm for one release. More than one, so that a false report cannot use it up.
+const MAX_ALARMING_TICKETS: usize = 4;
 /// Time that machines have to reconnect after the seed was suspended.
 const RECONNECT_GRACE_S: i64 = 3_600;
 
@@ -46,10 +50,10 @@ pub(crate) struct FleetTracker {
     /// The rate limiter for each connected machine's status reports and turn requests.
     pub(crate) rates: BTreeMap<PeerId, TokenBucket>,
     scan_at_ms: u64,
-    /// Releases that have failed on some machine since this node started. Each has already raised its one alarm.
-    failed: BTreeSet<(Product, Version)>,
-    /// Time of the last alarm for each release that has been unhealthy on some machine.
-    unhealthy: BTreeMap<(Product, Version), u64>,
+    /// Releases that have failed on some machine since this node started, with the tickets that have raised their alarm.
+    failed: BTreeMap<(Product, Version), BTreeSet<TicketKey>>,
+    /// Time of the last alarm for each release that has been unhealthy on some machine, by ticket.
+    unhealthy: BTreeMap<(Product, Version), BTreeMap<TicketKey, u64>>,
     /// Number of machines that have begun to install each artifact since the start.
     begun: BTreeMap<Digest, u64>,
 }
@@ -81,14 +85,14 @@ impl Engine {
     pub fn presence(&self, peer: &PeerId, node: &NodeRecord, now: UtcTime) -> MachinePresence {
         if self.is_connected(peer) {
             MachinePresence::Connected
-        } else if now.seconds_since(node.last_seen) >= self.config.settings.gone_after_s {
+        } else if node.is_replaced || now.seconds_since(node.last_seen) >= self.config.settings.gone_after_s {
             MachinePresence::Gone
         } else {
             MachinePresence::Away
         }
     }
 
-    /// The display name of a machine: its reported name, or else the short form of its id.
+    /// The display name of a machine: its name at this seed, or else the short form of its id.
     pub(crate) fn machine_name(&self, peer: &PeerId) -> String {
         let name = self.fleet().get(peer).and_then(|node| node.status.name.as_ref());
         name.map_or_else(|| peer.short(), ToString::to_string)
@@ -135,21 +139,39 @@ impl Engine {
         }
     }
 
-    /// Handles a neighbour's status report. A report beyond the rate limit is dropped. Products that the neighbour's
-    /// ticket does not cover are ignored.
+    /// Handles a neighbour's status report. A report beyond the rate limit is dropped, and so is whatever the
+    /// neighbour's ticket gives it no say about.
     pub(crate) fn on_status(&mut self, peer: &PeerId, mut status: NodeStatus, now: Now) {
         if self.fleet.rates.get_mut(peer).is_some_and(|rate| rate.take(1, now.mono_ms)) {
-            let allowed = self.products_of_peer(peer);
-            status.products.retain(|(product, _), _| allowed.is_empty() || allowed.contains(product));
+            let (entitlement, role) = (self.entitlement_of(peer), self.ticket_role(peer));
+            status
+                .products
+                .retain(|(product, channel), _| !role.is_operator() && entitlement.permits(product, Some(channel)));
+            if let Some(claims) =
+                self.fleet().get(peer).and_then(|node| node.claims.as_ref()).filter(|_| role != TicketRole::Machine)
+            {
+                let given = self.overrides_of(peer).map(|overrides| &overrides.labels);
+                status.labels.retain(|key, value| {
+                    given.into_iter().chain([&claims.labels]).any(|given| given.get(key) == Some(value))
+                });
+            }
+            if self.fleet().get(peer).is_some_and(|node| node.needs_upgrade)
+                && status.agent.is_some()
+                && !is_legacy_machine(&status)
+            {
+                self.fleet.registry.edit(peer, |node| node.needs_upgrade = false);
+                self.claims_changed(vec![peer.clone()], now);
+            }
             self.record_status(peer, status, now);
         }
     }
 
     /// Records the status of the machine `peer`, which may be this node itself.
-    pub(crate) fn record_status(&mut self, peer: &PeerId, status: NodeStatus, now: Now) {
+    pub(crate) fn record_status(&mut self, peer: &PeerId, mut status: NodeStatus, now: Now) {
         let view = self.catalog.view().cloned();
+        status.name = self.settle_name(peer, status.name.as_ref(), now);
+        self.compare_overrides(peer, &status, now);
         self.emit_unhealthy(peer, &status, now);
-        self.note_renaming(peer, status.name.as_ref());
         let policy_of = |followed: &_| view.as_ref()?.channels.get(followed).map(AsRef::as_ref);
         for ReportedAttempt { product, attempt, is_new_artifact } in
             self.fleet.registry.apply_status(peer, status, policy_of, now.wall)
@@ -173,13 +195,43 @@ impl Engine {
         self.invalidate_groups(peer);
     }
 
-    /// Records that a machine has changed its name. A stolen machine could otherwise hide behind a decoy.
-    fn note_renaming(&mut self, peer: &PeerId, name: Option<&Label>) {
-        let Some(node) = self.fleet().get(peer).filter(|node| node.first_name.is_none()) else { return };
-        let Some(old) = node.status.name.clone().filter(|old| Some(old) != name) else { return };
-        let text = format!("{old} ({}) now calls itself {}", peer.short(), name.map_or("nothing", Label::as_str));
+    /// The role of a machine's ticket, as this seed has recorded it.
+    pub(crate) fn ticket_role(&self, peer: &PeerId) -> TicketRole {
+        self.fleet().get(peer).map(NodeRecord::role).unwrap_or_default()
+    }
+
+    /// Returns the name of a machine that has `proposed` one. The history records every change.
+    fn settle_name(&mut self, peer: &PeerId, proposed: Option<&Label>, now: Now) -> Option<Label> {
+        let claimed = self.fleet().get(peer)?.claimed_name.clone();
+        if let Some(own) = proposed.filter(|_| *peer == self.config.me) {
+            _ = self.fleet.registry.rename(peer, own);
+        }
+        let peers = &self.peers;
+        let transfer = self.fleet.registry.settle_name(peer, proposed, |other| peers.is_ready(other));
+        let (node, name, id) = (self.fleet().get(peer)?, self.machine_name(peer), peer.short());
+        let (settled, claim) = (node.status.name.clone(), node.claimed_name.clone().filter(|_| claimed.is_none()));
+        if let Some(claim) = claim {
+            let text = format!("{name} ({id}) now calls itself {claim}; `updraft fleet rename` would accept that");
+            self.emit(EventKind::MemberRenamed, Some(peer), text);
+        }
+        let text = match transfer {
+            Some(NameTransfer::Replaces(old)) => {
+                if let Some(overrides) = self.overrides_of(&old).cloned() {
+                    self.set_overrides(vec![(peer.clone(), overrides)], now);
+                }
+                self.invalidate_groups(&old);
+                format!(
+                    "{name} ({id}) takes the name of {}, which has not connected since, as after re-imaging",
+                    old.short()
+                )
+            }
+            Some(NameTransfer::Reclaims(other)) => {
+                format!("{name} ({id}) is back, and takes its name from {}", other.short())
+            }
+            None => return settled,
+        };
         self.emit(EventKind::MemberRenamed, Some(peer), text);
-        self.fleet.registry.edit(peer, |node| node.first_name = Some(old));
+        settled
     }
 
     /// Raises an alarm for a release that `status` newly reports as unhealthy, at most one in `UNHEALTHY_ALARM_INTERVAL_MS`.
@@ -189,14 +241,18 @@ impl Engine {
             let Some((fault, version)) = record.unhealthy.as_ref().zip(record.runs.clone()) else { continue };
             let (product, known) = (followed.0.clone(), self.fleet().get(peer).and_then(|node| node.product(followed)));
             let releases = self.catalog.view().map_or(&[][..], |view| view.releases_of(&product));
-            let key = (product.clone(), version.clone());
             if known.is_some_and(|known| known.unhealthy.is_some())
                 || releases.iter().all(|release| release.id.version != version)
-                || self.fleet.unhealthy.get(&key).is_some_and(|at_ms| now.mono_ms < at_ms + UNHEALTHY_ALARM_INTERVAL_MS)
             {
                 continue;
             }
-            self.fleet.unhealthy.insert(key, now.mono_ms);
+            let ticket = self.fleet().get(peer).map(TicketKey::of).unwrap_or_default();
+            let alarms = self.fleet.unhealthy.entry((product.clone(), version.clone())).or_default();
+            alarms.retain(|_, at_ms| now.mono_ms < *at_ms + UNHEALTHY_ALARM_INTERVAL_MS);
+            if alarms.len() >= MAX_ALARMING_TICKETS || alarms.contains_key(&ticket) {
+                continue;
+            }
+            alarms.insert(ticket, now.mono_ms);
             let (name, reason) = (self.machine_name(peer), truncate_message(&fault.reason));
             let text =
                 format!("{product} on {name}: {reason}; `updraft fleet --state unhealthy` lists all such machines");
@@ -205,15 +261,17 @@ impl Engine {
         }
     }
 
-    /// Raises one alarm for each failing release, however many machines report it.
+    /// Raises one alarm for each failing release and ticket, however many machines report it.
     fn emit_first_failure(&mut self, peer: &PeerId, product: Product, report: InstallReport) {
         let InstallReport { version, text, .. } = report;
-        if !self.fleet.failed.insert((product.clone(), version.clone())) {
+        let ticket = self.fleet().get(peer).map(TicketKey::of).unwrap_or_default();
+        let tickets = self.fleet.failed.entry((product.clone(), version.clone())).or_default();
+        if tickets.len() >= MAX_ALARMING_TICKETS || !tickets.insert(ticket) {
             return;
         }
         let detail = if text.is_empty() { String::new() } else { format!("; reason: {text}") };
         let text = format!(
-            "{product} {version} failed on {}, the first machine to report this; `updraft fleet --state failed` lists all{detail}",
+            "{product} {version} failed on {}, the first machine of its ticket to report this; `updraft fleet --state failed` lists all{detail}",
             self.machine_name(peer)
         );
         let (product, version, peer) = (Some(product), Some(version), Some(peer.clone()));

@@ -77,8 +77,8 @@ fn has_changed(old: &NodeStatus, new: &NodeStatus) -> bool {
             && same_opening
             && !is_other_turn
     };
-    (&old.name, &old.labels, &old.products, old.closed.len())
-        != (&new.name, &new.labels, &new.products, new.closed.len())
+    (&old.name, &old.labels, old.revision, &old.products, old.closed.len())
+        != (&new.name, &new.labels, new.revision, &new.products, new.closed.len())
         || !old.closed.iter().zip(&new.closed).all(|(old, new)| is_same(old, new))
 }
 
@@ -128,6 +128,7 @@ impl Engine {
             labels: settings.labels.clone(),
             agent,
             platform: Some(self.config.platform.clone()),
+            revision: self.own_overrides().revision,
             closed,
             products,
         }

@@ -8,6 +8,8 @@
 use std::collections::BTreeMap;
 
 use semver::Version;
+use updraft_protocol::members::TicketRole;
+use updraft_protocol::names::Product;
 use updraft_protocol::node_status::{Label, Labels};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::rollout::{HaltThreshold, Offer, RollingGroup};
@@ -51,6 +53,11 @@ pub(super) struct GroupCache {
 fn has_failed(node: &NodeRecord, followed: &ChannelKey, offer: &Offer) -> Option<bool> {
     let result = result_of(node.product(followed)?, offer)?;
     (!result.has_failed || !is_forgiven(offer, result.at)).then_some(result.has_failed)
+}
+
+/// Whether a machine can keep the rolling update of `product` waiting. Any machine can give itself a group's label.
+fn has_say(node: &NodeRecord, product: &Product) -> bool {
+    node.role() == TicketRole::Machine && node.claims.as_ref().is_none_or(|claims| claims.covers(product))
 }
 
 /// The rolling update groups that a machine with `labels` belongs to.
@@ -107,7 +114,7 @@ impl Engine {
                     followed.0, group.key, group.value
                 ));
             }
-            self.check_capacity(peer, group, &survey, is_recalled, now)?;
+            self.check_capacity((peer, &followed.0), group, &survey, is_recalled, now)?;
         }
         Ok(())
     }
@@ -120,7 +127,7 @@ impl Engine {
     }
 
     /// Whether a machine is this node, or has a session with it.
-    pub(super) fn is_connected(&self, peer: &PeerId) -> bool {
+    pub(crate) fn is_connected(&self, peer: &PeerId) -> bool {
         *peer == self.config.me || self.peers.is_ready(peer)
     }
 
@@ -138,7 +145,9 @@ impl Engine {
             return survey.clone();
         }
         let mut survey = GroupSurvey { expires_ms: now.mono_ms + SURVEY_TTL_MS, ..GroupSurvey::default() };
-        for (peer, node) in self.fleet().iter().filter(|(_, node)| group.covers(&node.status.labels)) {
+        for (peer, node) in
+            self.fleet().iter().filter(|(_, node)| group.covers(&node.status.labels) && has_say(node, &followed.0))
+        {
             if let Some(has_failed) = offer.and_then(|offer| has_failed(node, followed, offer)) {
                 (survey.failed, survey.ended) = (survey.failed + u64::from(has_failed), survey.ended + 1);
             }
@@ -163,7 +172,7 @@ impl Engine {
     /// rollback does not wait for a disconnected machine, which may have been terminated.
     fn check_capacity(
         &mut self,
-        requester: &PeerId,
+        (requester, product): (&PeerId, &Product),
         group: &RollingGroup,
         survey: &GroupSurvey,
         is_rollback: bool,
@@ -171,6 +180,7 @@ impl Engine {
     ) -> Result<(), String> {
         let holders = self.turns.granted.iter().filter(|(peer, turn)| {
             (!is_rollback || self.is_connected(peer))
+                && self.fleet().get(peer).is_none_or(|node| has_say(node, product))
                 && (group.covers(&turn.labels) || self.labels_of(peer).is_some_and(|labels| group.covers(labels)))
         });
         let mut unavailable: Vec<&PeerId> =

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use rand::RngExt as _;
 use semver::Version;
-use updraft_protocol::members::MemberRole;
+use updraft_protocol::members::{MemberRole, TicketRole};
 use updraft_protocol::outcome::truncate_message;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
@@ -82,10 +82,14 @@ impl Engine {
     // ---- a machine --------------------------------------------------------------------------
 
     /// Records whether any channel defines a rolling update group, and returns whether this machine belongs to such a
-    /// group. A guest never does.
+    /// group. A guest or a customer never does.
     pub(crate) fn update_groups(&mut self, view: &CatalogView, now: Now) -> bool {
         self.turns.has_groups = view.channels.values().any(|policy| !policy.turns.is_empty());
-        if self.role() == MemberRole::Guest || groups(view, &self.config.settings.labels).next().is_none() {
+        let is_customer = self.own_claims().is_some_and(|claims| claims.role != TicketRole::Machine);
+        if self.role() == MemberRole::Guest
+            || is_customer
+            || groups(view, &self.config.settings.labels).next().is_none()
+        {
             return false;
         }
         let policies =
@@ -214,12 +218,16 @@ impl Engine {
     }
 
     fn on_turn_request(&mut self, peer: &PeerId, followed: &ChannelKey, version: Version, has_begun: bool, now: Now) {
-        let allowed = self.products_of_peer(peer);
+        if self.ticket_role(peer) != TicketRole::Machine {
+            // Only a customer with 0.1.0 asks. He waits for nobody, and nobody waits for him.
+            return self.send_turn(peer, true, String::new(), now);
+        }
+        let entitlement = self.entitlement_of(peer);
         let rate = self.fleet.rates.get_mut(peer);
         let before = self.turns.granted.get(peer).map(|turn| turn.since);
         let result = if rate.is_some_and(|rate| !rate.take(1, now.mono_ms)) {
             Err("this machine sends too many messages to the seed".to_owned())
-        } else if !allowed.is_empty() && !allowed.contains(&followed.0) {
+        } else if !entitlement.permits(&followed.0, Some(&followed.1)) {
             Err(format!("the ticket of this machine is not for {}", followed.0))
         } else if has_begun || before.is_some() {
             Ok(())

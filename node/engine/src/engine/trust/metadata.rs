@@ -173,8 +173,9 @@ impl Engine {
             self.emit(EventKind::CatalogUpdated, peer, format!("catalog of head {version} in effect"));
         }
         self.gossip_head(peer);
-        self.find_products();
+        // Sessions are judged by the new metadata before they are offered anything of it.
         self.follow_members_role(now);
+        self.find_owners();
         self.lift_signed_brakes(now);
         self.reconcile(now);
     }

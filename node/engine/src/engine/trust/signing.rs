@@ -7,7 +7,7 @@ use updraft_protocol::tuf::{Freshness, RoleName};
 use crate::engine::Engine;
 use crate::engine::rollout::fleet::truncated_list;
 use crate::install::Subscription;
-use crate::io::{CommandRefusal, EventKind, LeaseStatus, Now, SaveItem, StoreEffect, SwarmEffect};
+use crate::io::{CommandRefusal, EventKind, LeaseStatus, Now, SwarmEffect};
 use crate::metadata::clock::{ClockState, expiry_advice};
 use crate::metadata::memory::MetadataMemory;
 use crate::metadata::startup_sync::{HeadVersions, StartupSync, SyncOutcome};
@@ -138,7 +138,7 @@ impl Engine {
             return Err(CommandRefusal::NothingToDo(text.to_owned()));
         }
         self.startup_sync = StartupSync::Done;
-        self.push(StoreEffect::Save(vec![SaveItem::Original]));
+        self.mark_original();
         Ok(())
     }
 
@@ -241,7 +241,7 @@ impl Engine {
         let ended = self.startup_sync.poll(&claims, &|peer| self.peers.has_failed(peer), own, now.mono_ms);
         if is_copy && ended.is_some() {
             // Saved after the adopted metadata, so that the next start finds both.
-            self.push(StoreEffect::Save(vec![SaveItem::Original]));
+            self.mark_original();
         }
         let (kind, text) = match ended {
             Some(SyncOutcome::Current) if is_copy => {

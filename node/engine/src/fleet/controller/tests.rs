@@ -13,7 +13,7 @@ use super::*;
 use crate::fleet::counters::ChannelKey;
 use crate::fleet::machine_status::MachinePresence;
 use crate::fleet::registry::NodeRegistry;
-use crate::fleet::tally::{ChannelFollower, ChannelRules};
+use crate::fleet::tally::{ChannelFollower, ChannelRules, TicketKey};
 use crate::io::samples;
 use crate::publish::policy::{add_offer, new_channel};
 
@@ -115,7 +115,7 @@ impl TestFleet {
             let machine = ChannelFollower { peer, node, followed: &followed, presence: *presence, listening_since };
             for (index, tally) in offers.iter_mut().enumerate() {
                 let Some(share) = rules.share(index, machine, self.now) else { continue };
-                *tally.0.entry(share).or_default() += 1;
+                tally.adjust(share, TicketKey::of(node), true);
                 percentiles[index].extend(rules.percentile(index, machine).map(|own| (share.is_connected, own)));
             }
         }

@@ -144,17 +144,17 @@ fn an_enrolled_machine_is_listed_with_its_claims_until_it_is_forgotten() {
     for number in 0..20_000 {
         registry.enrol(&peer(number), ticket("default"), at(0));
     }
-    let before = registry.claims();
+    let before = registry.claims().clone();
     registry.enrol(&peer(7), ticket("default"), at(1));
-    assert!(Arc::ptr_eq(&before, &registry.claims()), "nothing to copy or to compare");
+    assert!(Arc::ptr_eq(&before, registry.claims()), "nothing to copy or to compare");
     registry.enrol(&peer(7), ticket("acme"), at(2));
     assert!(registry.forget(&peer(8)) && !registry.forget(&peer(8)));
-    let after = registry.claims();
+    let after = registry.claims().clone();
     assert_eq!((before.len(), after.len(), &after[&peer(7)]), (20_000, 19_999, &ticket("acme")));
     let mut restored = NodeRegistry::default();
     restored.restore(registry.take_all().0, at(3));
     restored.update(&[], at(3).plus_days(1_000));
-    assert_eq!(restored.claims(), after);
+    assert_eq!(restored.claims(), &after);
 }
 
 #[test]
@@ -190,53 +190,24 @@ fn machines_leave_a_day_after_their_membership_ended_by_itself() {
 }
 
 #[test]
-fn a_short_lived_member_votes_and_never_counts_as_missing() {
+fn a_short_lived_member_never_counts_as_missing() {
     let mut registry = NodeRegistry::default();
     registry.enrol(&peer(1), build_machine(), at(0));
     follows(&mut registry, 1, at(0));
-    assert_eq!(registry.nodes[&peer(1)].may_vote_since, Some(at(0)));
     assert_eq!(registry.take_missing(60, at(60)), []);
 }
 
 #[test]
-fn votes_go_to_nodes_that_follow_a_product_and_came_first() {
-    let mut registry = NodeRegistry::default();
-    let (honest, mirror) = (peer(0xff_ff), peer(0));
-    // The mirror has the lowest id and came first, but installs nothing.
-    registry.mark_seen(&mirror, at(0));
-    registry.mark_seen(&honest, at(1));
-    report(&mut registry, 0xff_ff, None, at(1));
-    let mut here = vec![mirror.clone(), honest.clone()];
-    for number in 1..100 {
-        registry.mark_seen(&peer(number), at(2));
-        report(&mut registry, number, None, at(2));
-        here.push(peer(number));
-    }
-    registry.update(&here, at(3));
-    assert_eq!(registry.nodes[&honest].may_vote_since, Some(at(1)), "at once");
-    assert_eq!(registry.nodes[&mirror].may_vote_since, None);
-    let voters = |registry: &NodeRegistry| registry.nodes.values().filter(|node| node.may_vote_since.is_some()).count();
-    assert_eq!(voters(&registry), MIN_NEW_VOTERS_A_DAY);
-    registry.update(&here[..2], at(3 + DAY_S));
-    assert_eq!(voters(&registry), MIN_NEW_VOTERS_A_DAY, "nodes that are not connected get no vote");
-    registry.update(&here, at(3 + DAY_S));
-    assert_eq!(voters(&registry), 2 * MIN_NEW_VOTERS_A_DAY);
-}
-
-#[test]
-fn a_clock_that_was_in_the_future_once_leaves_no_votes_there() {
+fn a_clock_that_was_in_the_future_once_leaves_no_times_there() {
     let mut registry = NodeRegistry::default();
     for number in 0..16 {
         follows(&mut registry, number, at(1_000_000));
     }
     registry.update(&[], at(10));
-    let voters: Vec<Option<UtcTime>> = registry.nodes.values().map(|node| node.may_vote_since).collect();
-    assert_eq!(voters, vec![Some(at(10)); 16]);
+    assert!(registry.nodes.values().all(|node| node.first_seen == at(10)));
     let mut restored = NodeRegistry::default();
     restored.restore(registry.take_all().0, at(5));
-    assert!(restored.nodes.values().all(|node| node.may_vote_since == Some(at(5)) && node.last_seen == at(5)));
-    follows(&mut restored, 99, at(5 + DAY_S));
-    assert_eq!(restored.nodes[&peer(99)].may_vote_since, Some(at(5 + DAY_S)), "the next day gives the next votes");
+    assert!(restored.nodes.values().all(|node| node.first_seen == at(5) && node.last_seen == at(5)));
 }
 
 #[test]
@@ -252,22 +223,6 @@ fn a_missing_machine_is_reported_once_and_again_after_it_was_back() {
     assert_eq!(restored.take_missing(60, at(61)), []);
     restored.mark_seen(&peer(1), at(62));
     assert_eq!(restored.take_missing(60, at(122)), [peer(1)]);
-}
-
-proptest! {
-    #[test]
-    fn votes_are_granted_slowly(arrivals in prop::collection::vec(0..3_600_i64, 1..400)) {
-        let mut registry = NodeRegistry::default();
-        let mut now = at(0);
-        for (number, wait) in (0..).zip(arrivals) {
-            now = now.plus_seconds(wait);
-            follows(&mut registry, number, now);
-            let voters: Vec<UtcTime> = registry.nodes.values().filter_map(|node| node.may_vote_since).collect();
-            let today = voters.iter().filter(|since| now.seconds_since(**since) < DAY_S).count();
-            let before = voters.len() - today;
-            prop_assert!(today <= MIN_NEW_VOTERS_A_DAY.max(before / VOTERS_PER_NEW_VOTER + 1));
-        }
-    }
 }
 
 #[test]

@@ -193,6 +193,15 @@ impl CatalogView {
         releases.map(|release| &release.id.product).chain(patches.map(|patch| &patch.product))
     }
 
+    /// The products and channels of the releases that the artifact or patch with the digest `file` produces.
+    pub fn owners_of(&self, file: &Digest) -> impl Iterator<Item = (&Product, Option<&Channel>)> {
+        let patched = self.patches.iter().filter(move |patch| patch.sha256 == *file);
+        let patched = patched
+            .flat_map(|patch| self.releases_of(&patch.product).iter().filter(|release| release.artifact == patch.to));
+        let releases = self.releases.iter().filter(move |release| release.artifact == *file).chain(patched);
+        releases.flat_map(|release| release.channels.iter().map(|channel| (&release.id.product, Some(channel))))
+    }
+
     /// The artifact or patch with this digest.
     pub fn download(&self, sha256: &Digest) -> Option<DownloadTarget> {
         self.downloads().find(|download| download.sha256 == *sha256)

@@ -11,7 +11,7 @@ use rand::rngs::SmallRng;
 use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::{Manifest, PieceIndex};
-use updraft_protocol::names::Product;
+use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::BlockRange;
 
@@ -36,8 +36,8 @@ mod stuck;
 #[derive(Debug)]
 pub(super) struct ArtifactTransfer {
     pub(super) artifact: Digest,
-    /// The products that the artifact belongs to; empty while no metadata names the artifact.
-    pub(super) products: BTreeSet<Product>,
+    /// The products that the artifact belongs to, with their channels; empty while no metadata names the artifact.
+    pub(super) owners: BTreeSet<(Product, Option<Channel>)>,
     pub(super) manifest: Arc<Manifest>,
     /// The number by which this node refers to the artifact in messages to all neighbours.
     pub(super) handle: u32,
@@ -73,7 +73,7 @@ impl ArtifactTransfer {
         let piece_length = manifest.piece_length();
         Self {
             artifact,
-            products: BTreeSet::new(),
+            owners: BTreeSet::new(),
             manifest,
             handle,
             started: have.clone(),

@@ -17,6 +17,8 @@ use crate::control::members::RevokeRequest;
 use crate::control::messages::{ApiResponse, ErrorBody, ErrorCode};
 use crate::control::results::{ClosedTicket, RevokeView, RevokedMachine};
 use crate::control::views::Schema;
+use crate::engine::fleet::registry::has_claimed;
+use crate::engine::io::{OperatorCommand, TicketRecord};
 use crate::publisher::keys::KeysError;
 use crate::publisher::publisher_keys::PublisherKeys;
 use crate::runtime::Runtime;
@@ -29,8 +31,8 @@ const KEY_HINT: &str = "name a private key of the role `members`; `updraft key l
 #[derive(Debug, Default)]
 struct Known {
     name: Option<Label>,
-    /// The name with which it enrolled, if it has changed that.
-    first_name: Option<Label>,
+    /// Those names of the request that the machine has claimed at some time.
+    claimed: Vec<String>,
     /// Of the ticket with which it has joined.
     claims: Option<TicketClaims>,
     is_seed: bool,
@@ -42,8 +44,8 @@ struct Plan {
     /// What must be signed for it. What holds already is not signed again.
     entries: Vec<RevocationTarget>,
     machines: BTreeSet<PeerId>,
-    /// The closed tickets, with the claims of their successors.
-    tickets: BTreeMap<Label, Option<TicketClaims>>,
+    /// The closed tickets, each with whether it gets a successor.
+    tickets: BTreeMap<Label, bool>,
     warnings: Vec<String>,
 }
 
@@ -51,13 +53,13 @@ struct Plan {
 fn find(name: &str, known: &BTreeMap<PeerId, Known>) -> Result<PeerId, ErrorBody> {
     let whole = name.parse::<PeerId>().ok().filter(|peer| peer.ed25519().is_some());
     let is_called = |(peer, machine): &(&PeerId, &Known)| {
-        matches_name(peer, machine.name.as_ref(), name) || matches_name(peer, machine.first_name.as_ref(), name)
+        matches_name(peer, machine.name.as_ref(), name) || machine.claimed.iter().any(|claimed| claimed == name)
     };
     let called = known.iter().filter(is_called);
     let peer = whole.map_or_else(|| unique_match(called.map(|(peer, _)| peer.clone()).collect(), name), Ok)?;
     if known.get(&peer).is_some_and(|machine| machine.is_seed) {
         let body = failure(format!("{name} is a seed, and owns the repository: it cannot be revoked"));
-        return Err(body.with_hint("if it was stolen, replace its keys: docs/how-to/rotate-a-key.md"));
+        return Err(body.with_hint("if it was stolen, run `updraft recover`: docs/how-to/recover-a-stolen-seed.md"));
     }
     Ok(peer)
 }
@@ -84,7 +86,7 @@ impl Plan {
                     plan.entries.push(closed);
                 }
                 if claims.once.is_none() {
-                    plan.replace(&claims.ticket, Some(claims), known, revoked);
+                    plan.tickets.insert(claims.ticket.clone(), true);
                 }
             }
             plan.machines.insert(peer);
@@ -98,34 +100,10 @@ impl Plan {
             let joined = joined.filter(|(_, claims)| claims.ticket == *name);
             if with_machines {
                 plan.machines.extend(joined.map(|(peer, _)| peer.clone()));
-                plan.tickets.insert(name.clone(), None);
-            } else {
-                plan.replace(name, None, known, revoked);
             }
+            plan.tickets.insert(name.clone(), !with_machines);
         }
         Ok(plan)
-    }
-
-    /// The next ticket of a name is like the newest one with which a machine has joined: a seed keeps no list of tickets.
-    /// `own`: that of the machine that is revoked.
-    fn replace(
-        &mut self,
-        name: &Label,
-        own: Option<&TicketClaims>,
-        known: &BTreeMap<PeerId, Known>,
-        revoked: &Revoked,
-    ) {
-        let used = known.values().filter(|machine| !machine.is_seed).filter_map(|machine| machine.claims.as_ref());
-        let used = used.chain(own).filter(|claims| claims.ticket == *name && claims.once.is_none());
-        let newest = used.clone().max_by_key(|claims| claims.number);
-        let differs =
-            |newest: &TicketClaims| used.clone().any(|other| other.number == newest.number && other != newest);
-        let is_unsure = newest.is_some_and(|newest| revoked.closes(newest) || differs(newest));
-        if self.tickets.insert(name.clone(), newest.cloned()).is_none() && is_unsure {
-            self.warnings.push(format!(
-                "the new ticket '{name}' permits what an earlier one of that name did; if you have made one with other limits since, use `updraft ticket` instead"
-            ));
-        }
     }
 }
 
@@ -166,7 +144,7 @@ impl CallHandler {
 
 impl Runtime {
     async fn target(&mut self, request: &RevokeRequest, key: Option<SigningKey>) -> CallResult {
-        let known = self.known_machines();
+        let known = self.known_machines(&request.machines);
         let Plan { entries, machines, tickets, mut warnings } = Plan::new(request, &known, self.engine.revoked())?;
         if machines.contains(&self.peer_id) {
             let body = failure("this machine would revoke itself");
@@ -179,21 +157,21 @@ impl Runtime {
             let text = "no other machine knows this yet; they learn of it when this node runs and reaches one of them";
             warnings.push(text.to_owned());
         }
-        let closed = |(name, claims): (Label, Option<TicketClaims>)| {
-            let new_ticket = claims.and_then(|claims| self.next_ticket(claims));
-            ClosedTicket { name, new_ticket }
-        };
-        let tickets = tickets.into_iter().map(closed).collect();
+        let mut closed = Vec::new();
+        for (name, has_successor) in tickets {
+            let new_ticket = if has_successor { self.next_ticket(&name).await } else { None };
+            closed.push(ClosedTicket { name, new_ticket });
+        }
         let machine = |peer_id: PeerId| {
             let name = known.get(&peer_id).and_then(|machine| machine.name.clone());
             RevokedMachine { peer_id, name }
         };
         let machines = machines.into_iter().map(machine).collect();
-        Ok(ApiResponse::Revoke(RevokeView { schema: Schema, machines, tickets, undone: Vec::new(), warnings }))
+        Ok(ApiResponse::Revoke(RevokeView { schema: Schema, machines, tickets: closed, undone: Vec::new(), warnings }))
     }
 
     /// A peer knows who is connected, and only a seed knows names.
-    fn known_machines(&self) -> BTreeMap<PeerId, Known> {
+    fn known_machines(&self, names: &[String]) -> BTreeMap<PeerId, Known> {
         let own = Some(self.peer_id.clone()).filter(|_| self.config.role == NodeRole::Seed);
         let seeds = self.engine.listed_seeds().iter().cloned().chain(own);
         let seeds = seeds.map(|peer| (peer, Known { is_seed: true, ..Known::default() }));
@@ -210,22 +188,34 @@ impl Runtime {
         known.extend(gone.chain(seeds).chain(sessions));
         for (peer, node) in self.engine.fleet() {
             let machine = known.entry(peer.clone()).or_default();
-            (machine.name, machine.first_name) = (node.status.name.clone(), node.first_name.clone());
+            machine.name.clone_from(&node.status.name);
+            machine.claimed = names.iter().filter(|name| has_claimed(peer, node, name)).cloned().collect();
             // One that was forgotten and came back is known by its grant alone.
             machine.claims = node.claims.clone().or(machine.claims.take());
         }
         known
     }
 
-    /// The ticket with these claims that is open now. There is none for one machine alone, or without an address.
-    fn next_ticket(&self, claims: TicketClaims) -> Option<String> {
-        if self.config.role == NodeRole::Peer || claims.once.is_some() || claims.is_over(wall_clock()) {
-            return None;
-        }
-        let number = self.engine.revoked().closed(claims.ticket.as_str()).next;
-        let pass = self.pass(&TicketClaims { number, ..claims }).ok()?;
-        let ticket = self.ticket(&[], &[], Some(pass))?;
-        (!ticket.addresses.is_empty()).then(|| ticket.to_string())
+    /// Issues a ticket with the terms of the newest one of this name. There is none for one machine or an operator, or
+    /// without an address.
+    async fn next_ticket(&mut self, name: &Label) -> Option<String> {
+        let is_replaced =
+            |record: &&TicketRecord| !record.is_token && record.claims.ticket == *name && record.claims.once.is_none();
+        let newest = self
+            .engine
+            .tickets()
+            .values()
+            .filter(is_replaced)
+            .max_by_key(|record| (record.claims.number, record.issued_at))?;
+        let claims =
+            Some(newest.claims.clone()).filter(|claims| !claims.is_over(wall_clock()) && !claims.role.is_operator())?;
+        let number = self.engine.revoked().closed(name.as_str()).next;
+        let record = self.ticket_record(TicketClaims { number, origin: None, ..claims }).ok()?;
+        let ticket = self
+            .ticket(&[], &[], Some(self.ticket_secret(&record).ok()?))
+            .filter(|ticket| !ticket.addresses.is_empty())?;
+        self.handle_command(OperatorCommand::RecordTicket(Box::new(record))).await.ok()?;
+        Some(ticket.to_string())
     }
 }
 
@@ -262,7 +252,7 @@ mod tests {
     fn known() -> BTreeMap<PeerId, Known> {
         let machine = |number: u8, claims| Known {
             name: Some(label(&format!("pc-{number}"))),
-            first_name: None,
+            claimed: Vec::new(),
             claims,
             is_seed: number == 0,
         };
@@ -286,7 +276,7 @@ mod tests {
         let first = plan(&request, &mut revoked).expect("known");
         let ticket = RevocationTarget::Ticket { name: label("default"), number: 0, with_machines: false };
         assert_eq!(first.entries, [RevocationTarget::Machine(peer(3)), ticket]);
-        assert_eq!(first.tickets, BTreeMap::from([(label("default"), Some(claims("default", 0)))]));
+        assert_eq!(first.tickets, BTreeMap::from([(label("default"), true)]));
         let again = plan(&request, &mut revoked).expect("known");
         assert_eq!((again.entries.len(), again.machines, again.tickets), (0, first.machines, first.tickets));
 
@@ -296,19 +286,8 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_with_an_old_ticket_does_not_bring_the_rights_of_that_back() {
-        let paid = TicketClaims { products: ["app".parse().expect("a name")].into(), ..claims("acme", 1) };
-        let mut known = known();
-        known.get_mut(&peer(2)).expect("known").claims = Some(paid.clone());
-        known.get_mut(&peer(3)).expect("known").claims = Some(TicketClaims { once: Some(7), ..claims("acme", 2) });
-        let request = RevokeRequest { machines: vec!["pc-1".to_owned()], ..RevokeRequest::default() };
-        let plan = Plan::new(&request, &known, &Revoked::default()).expect("known");
-        assert_eq!((&plan.tickets[&label("acme")], plan.warnings.len()), (&Some(paid), 0));
-    }
-
-    #[test]
     fn a_name_that_a_decoy_has_taken_over_is_ambiguous() {
-        let stolen = Known { name: Some(label("printer")), first_name: Some(label("laptop-7")), ..Known::default() };
+        let stolen = Known { name: Some(label("printer")), claimed: vec!["laptop-7".to_owned()], ..Known::default() };
         let decoy = Known { name: Some(label("laptop-7")), ..Known::default() };
         let known = BTreeMap::from([(peer(1), stolen), (peer(2), decoy)]);
         assert_eq!(find("laptop-7", &known).map_err(|body| body.code), Err(ErrorCode::Error));
@@ -334,10 +313,10 @@ mod tests {
         let open = RevokeRequest { ticket: Some(label("acme")), keep_machines: true, ..RevokeRequest::default() };
         let posted = plan(&open, &mut revoked).expect("a ticket");
         assert!(posted.machines.is_empty() && !revoked.has_machine(&peer(1)));
-        assert_eq!(posted.tickets[&label("acme")], Some(claims("acme", 1)), "the new one is like the last one");
+        assert!(posted.tickets[&label("acme")], "it gets a successor");
         let left = plan(&RevokeRequest { keep_machines: false, ..open }, &mut revoked).expect("a ticket");
         assert_eq!(left.machines, BTreeSet::from([peer(1), peer(2)]));
-        assert_eq!(left.tickets[&label("acme")], None);
+        assert!(!left.tickets[&label("acme")]);
         assert_eq!(revoked.closed("acme").ended, 2);
     }
 

@@ -147,6 +147,7 @@ impl<'a> FleetSnapshot<'a> {
         FleetNode {
             peer_id: peer.clone(),
             name: node.status.name.clone(),
+            claimed_name: node.claimed_name.clone(),
             labels: node.status.labels.clone(),
             agent: node.status.agent.clone(),
             platform: node.status.platform.clone(),
@@ -157,7 +158,7 @@ impl<'a> FleetSnapshot<'a> {
             first_seen: node.first_seen,
             last_seen: node.last_seen,
             state,
-            may_vote_since: node.may_vote_since,
+            may_vote_since: (!node.products.is_empty()).then_some(node.first_seen),
             products: products.map(product).collect(),
         }
     }
