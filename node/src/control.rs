@@ -30,6 +30,8 @@ use std::fs::File;
 use messages::ApiRequest;
 use reply::ReplySender;
 
+use crate::engine::io::Actor;
+
 /// Maximum number of concurrent clients of the local API. Bounds the memory that a faulty script can cost the node. At
 /// the limit, a new client evicts the client that has received nothing for the longest time.
 pub(crate) const MAX_CLIENTS: usize = 64;
@@ -52,6 +54,8 @@ pub(crate) const MAX_QUEUED_EVENTS: usize = 1_024;
 #[derive(Debug)]
 pub(crate) struct ApiCall {
     pub request: ApiRequest,
+    /// The sender of the request. Every event that the request causes names it.
+    pub actor: Actor,
     /// Files that the client opened, in the order in which the request names their paths.
     pub files: Vec<File>,
     /// Channel for progress, events and the result. Dropping it without a result sends the client an error.

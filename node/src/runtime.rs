@@ -40,8 +40,8 @@ use crate::control::messages::ErrorBody;
 use crate::control::views::SubscriptionView;
 use crate::engine::Engine;
 use crate::engine::io::{
-    DeviceInput, Effect, EventKind, HoldChange, Input, InstallEffect, LiveSettings, NodeEvent, Now, OperatorCommand,
-    SwarmEffect, SwarmInput,
+    Actor, DeviceInput, Effect, EventKind, HoldChange, Input, InstallEffect, LiveSettings, NodeEvent, Now,
+    OperatorCommand, SwarmEffect, SwarmInput,
 };
 use crate::engine::metadata::catalog::CatalogView;
 use crate::gateway::ServedRepository as _;
@@ -95,6 +95,8 @@ struct Runtime {
     backlog: VecDeque<Input>,
     /// The handle through which other tasks run code on the event loop.
     event_loop: EventLoop,
+    /// The actor of the step that is running; empty between steps.
+    actor: Arc<Actor>,
     /// The number of installs and rollbacks that operators have requested.
     request_count: u64,
     expiry: alarms::NextExpiryCheck,
@@ -415,19 +417,20 @@ impl Runtime {
         let now = wall_clock();
         let is_warning = event.kind.is_alarm()
             || matches!(event.kind, EventKind::PeerBlamed | EventKind::InstallFailed | EventKind::InstallPostponed);
+        let by = (!self.actor.is_empty()).then(|| self.actor.to_string());
         if is_warning {
-            tracing::warn!(kind = %event.kind, "{}", event.text);
+            tracing::warn!(kind = %event.kind, by, "{}", event.text);
         } else {
-            tracing::info!(kind = %event.kind, "{}", event.text);
+            tracing::info!(kind = %event.kind, by, "{}", event.text);
         }
-        let message = self.events.add(&event, now);
+        let message = self.events.add(&event, &self.actor, now);
         if event.kind.is_alarm() {
             self.notifier.notify(alarms::alarm(self.config.settings.name.as_ref(), &message));
         }
         // The outcome of an install is written to the history together with the state that it changes.
         let written = matches!(event.kind, EventKind::Installed | EventKind::RolledBack | EventKind::InstallFailed);
         if event.kind.is_history() && !written {
-            self.disk_job(DiskJob::History { event, at: now }).await;
+            self.disk_job(DiskJob::History { event, by: self.actor.clone(), at: now }).await;
         }
     }
 

@@ -38,7 +38,7 @@ pub use self::device::{DeviceInput, DeviceKey, DeviceRecord, DeviceReport};
 pub use self::effect::{
     Effect, LearnedFacts, MembershipRecord, PeerBan, RevokedMachineRecord, SaveItem, SecurityFloor, StoreEffect,
 };
-pub use self::event::{EventKind, HistoryRow, NodeEvent};
+pub use self::event::{Actor, EventKind, HistoryRow, NodeEvent};
 pub use self::input::{Input, LeaseStatus, Now, SavedState};
 pub use self::install::{
     CheckRequest, CheckResult, DiskState, FailureCause, HoldChange, HookContext, HookDeferral, InstallEffect,

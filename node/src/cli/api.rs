@@ -16,6 +16,7 @@ use crate::config::bucket::BucketOrOff;
 use crate::config::{self, ConfigLayer};
 use crate::control::client::{ApiClient, ClientError, decode};
 use crate::control::messages::{ApiRequest, ResponseLine};
+use crate::engine::io::Actor;
 use crate::platform::access;
 use crate::publisher::keys::PassphraseProvider;
 use crate::runtime::{RecoveryReport, RunningNode, start_offline};
@@ -72,13 +73,15 @@ pub(super) fn call_offline(
 ) -> Result<Value, CommandError> {
     let flags = ConfigLayer { data_dir: Some(data_dir.to_owned()), ..ConfigLayer::default() };
     let config = config::load(flags)?.config;
+    // Asked here, because root then becomes the directory's owner.
+    let actor = Actor { user: access::invoking_user(), ..Actor::default() };
     access::as_owner(data_dir, || {
         block_on(async {
             let node = start_offline(config).await?;
             if let Some(unlock) = unlock {
                 node.set_passphrases(unlock);
             }
-            let response = call_in_process(&node, request, files, output).await;
+            let response = call_in_process(&node, request, actor, files, output).await;
             node.stop();
             node.stopped().await;
             response
@@ -129,11 +132,13 @@ pub(crate) fn call_with(
 pub(super) async fn call_in_process(
     node: &RunningNode,
     request: ApiRequest,
+    actor: Actor,
     files: Vec<File>,
     output: &mut Output,
 ) -> Result<Value, CommandError> {
     let mut display = ProgressDisplay::new(output.can_redraw());
-    let result = node.request_with(request, files, |progress| display.show(output.progress_stream(), progress)).await;
+    let result =
+        node.request_with(request, actor, files, |progress| display.show(output.progress_stream(), progress)).await;
     display.clear(output.progress_stream());
     Ok(result?)
 }

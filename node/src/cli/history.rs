@@ -16,10 +16,13 @@ pub(crate) struct HistoryArgs {
     /// Show only the newest N entries
     #[arg(long, short = 'n', value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub limit: u32,
+    /// Show only the audit trail: what a user, a ticket or a key has done
+    #[arg(long)]
+    pub audit: bool,
 }
 
 pub(crate) fn run(args: HistoryArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
-    let request = ApiRequest::History { product: args.product, limit: args.limit };
+    let request = ApiRequest::History { product: args.product, limit: args.limit, audit: args.audit };
     let view: HistoryView = api::call(&global.data_dir()?, &request, output)?;
     output.print(&view, render)?;
     if view.entries.is_empty() {
@@ -29,14 +32,15 @@ pub(crate) fn run(args: HistoryArgs, global: &GlobalArgs, output: &mut Output) -
 }
 
 fn render(view: &HistoryView, painter: Painter) -> String {
-    let mut table = Table::new(&["TIME", "PRODUCT", "VERSION", "WHAT", "DETAIL"]);
+    let mut table = Table::new(&["TIME", "PRODUCT", "VERSION", "WHAT", "BY", "DETAIL"]);
     for row in &view.entries {
         let good = matches!(row.kind.as_str(), "installed" | "published" | "fetch_complete" | "member_joined");
         let style = if good { Style::Good } else { Style::Warn };
         let product = Cell::new(row.product.as_ref().map(Product::as_str).unwrap_or_default());
         let version = Cell::new(row.version.as_ref().map(ToString::to_string).unwrap_or_default());
         let kind = Cell::new(&row.kind).styled(style);
-        table.row(vec![Cell::new(row.at.to_string()), product, version, kind, Cell::reason(&row.text)]);
+        let by = Cell::new(row.by.to_string());
+        table.row(vec![Cell::new(row.at.to_string()), product, version, kind, by, Cell::reason(&row.text)]);
     }
     table.render(painter)
 }

@@ -19,6 +19,7 @@ use super::{CommandError, Output, absolute, peer};
 use crate::config::{NodeConfig, NodeRole};
 use crate::control::client::{ApiClient, ClientError, decode};
 use crate::control::messages::{ApiRequest, PublishRequest};
+use crate::engine::io::Actor;
 use crate::platform::access;
 use crate::publisher;
 use crate::publisher::keys::KeyStore;
@@ -85,7 +86,7 @@ impl SeedFlags {
                 let node = launch(config).await?;
                 node.set_passphrases(unlock);
                 let result = {
-                    let mut call = pin!(api::call_in_process(&node, request, files, output));
+                    let mut call = pin!(api::call_in_process(&node, request, Actor::default(), files, output));
                     tokio::select! {
                         result = &mut call => result,
                         () = signals.recv() => {

@@ -6,6 +6,7 @@ use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -46,6 +47,8 @@ pub enum ClientError {
 pub struct ApiClient {
     stream: local::Connection,
     socket: PathBuf,
+    /// The user of a sign-on proxy, on whose behalf the request is sent.
+    pub(crate) proxy_user: Option<String>,
 }
 
 /// The streamed response to a request. Dropping it cancels the request.
@@ -70,7 +73,7 @@ impl ApiClient {
     pub fn connect(data_dir: &Path) -> Result<Self, ClientError> {
         let socket = local::socket_path(data_dir);
         match local::connect(data_dir, SILENCE_TIMEOUT) {
-            Ok(stream) => Ok(Self { stream, socket }),
+            Ok(stream) => Ok(Self { stream, socket, proxy_user: None }),
             Err(source) if source.kind() == io::ErrorKind::PermissionDenied => {
                 Err(ClientError::Denied { socket, source })
             }
@@ -111,7 +114,16 @@ impl ApiClient {
     ///
     /// Fails if a path in the request is not UTF-8, or if writing to the socket fails or times out.
     pub fn send_with(mut self, request: &ApiRequest, files: &[File]) -> Result<ResponseStream, ClientError> {
-        let text = routes::encode(request).map_err(ClientError::InvalidRequest)?;
+        let mut text = routes::encode(request).map_err(ClientError::InvalidRequest)?;
+        let users = [(routes::USER_HEADER, access::invoking_user()), (routes::PROXY_USER_HEADER, self.proxy_user)];
+        for (header, user) in users {
+            let Some(user) = user else { continue };
+            text = text.replacen(
+                "\r\n",
+                &format!("\r\n{header}: {}\r\n", utf8_percent_encode(&user, NON_ALPHANUMERIC)),
+                1,
+            );
+        }
         let begun = local::send(&self.stream, text.as_bytes(), files);
         match begun.and_then(|sent| self.stream.write_all(&text.as_bytes()[sent..])) {
             Ok(()) => {}

@@ -104,6 +104,9 @@ pub enum ApiRequest {
         product: Option<Product>,
         /// Maximum number of entries. The newest come first.
         limit: u32,
+        /// Only the entries that name an actor.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        audit: bool,
     },
     /// Streams events, then returns `ApiResponse::Done`. With `follow`, the stream does not end.
     Events {

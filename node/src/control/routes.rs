@@ -63,6 +63,12 @@ const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'?').add(b'#').add
 /// The media type of a response that is streamed line by line.
 pub(super) const NDJSON: &str = "application/x-ndjson";
 
+/// The header in which root names the user who ran `sudo`. Percent-encoded.
+pub(super) const USER_HEADER: &str = "updraft-user";
+
+/// The header in which the dashboard names the user of its sign-on proxy. Percent-encoded.
+pub(super) const PROXY_USER_HEADER: &str = "updraft-proxy-user";
+
 /// Decodes a request. `target` is a path with its query.
 ///
 /// # Errors

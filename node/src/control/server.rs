@@ -10,7 +10,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::http::uri::PathAndQuery;
-use axum::http::{StatusCode, header};
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use futures::stream::{self, Stream, StreamExt as _};
 use hyper::body::Incoming;
@@ -18,10 +18,12 @@ use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use percent_encoding::percent_decode;
 use tokio::sync::mpsc::{self, error::SendTimeoutError};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use updraft_protocol::text::is_printable;
 
 use super::error::ApiRejection;
 use super::messages::{self, ApiRequest, ErrorBody, ErrorCode, ResponseLine, to_json};
@@ -30,6 +32,7 @@ use super::routes::{self, NDJSON};
 use super::{ApiCall, MAX_CLIENTS, MAX_REQUEST_BYTES};
 use crate::common::connections::{ConnectionSlot, ConnectionTable, StallGuard};
 use crate::common::tasks::spawn;
+use crate::engine::io::Actor;
 use crate::platform::access;
 use crate::platform::local::{self, ControlListener, FileStream, ReceivedFiles};
 
@@ -57,6 +60,9 @@ const SOCKET_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Delay before the next attempt after recreating the socket failed.
 const REBIND_BACKOFF: Duration = Duration::from_secs(60);
+
+/// Maximum number of characters in the name of a user: the longest mail address. Bounds an entry of the history.
+const MAX_USER_CHARS: usize = 254;
 
 /// Error from opening the control socket.
 #[derive(Debug, thiserror::Error)]
@@ -110,7 +116,8 @@ impl ApiServer {
             };
             let (calls, repository, shutdown) = (calls.clone(), repository.clone(), shutdown.clone());
             let slot = Arc::new(slots.add(None));
-            let connection = ApiConnection { calls, repository, files: stream.files.clone(), slot, shutdown };
+            let (files, user) = (stream.files.clone(), stream.peer_user());
+            let connection = ApiConnection { calls, repository, files, user, slot, shutdown };
             spawn(clients.track_future(connection.serve(stream)));
         }
         self.0.close();
@@ -124,6 +131,8 @@ struct ApiConnection {
     calls: mpsc::Sender<ApiCall>,
     repository: Router,
     files: ReceivedFiles,
+    /// The client's user, if the system knows it.
+    user: Option<String>,
     slot: Arc<ConnectionSlot>,
     shutdown: CancellationToken,
 }
@@ -167,9 +176,10 @@ impl ApiConnection {
             return Ok(response);
         }
         let accepts_lines = request.headers().get(header::ACCEPT).is_some_and(|accepted| accepted == NDJSON);
+        let actor = actor(self.user.as_deref(), request.headers());
         let request = read_request(request).await?;
         let is_streamed = accepts_lines || matches!(request, ApiRequest::Events { .. });
-        let replies = self.call(request).await?;
+        let replies = self.call(request, actor).await?;
         let mut lines = Box::pin(self.lines(replies));
         if is_streamed {
             let body = Body::from_stream(lines.map(|line| Ok::<_, Infallible>(line.encode())));
@@ -189,9 +199,9 @@ impl ApiConnection {
     }
 
     /// Sends the request to the runtime.
-    async fn call(&self, request: ApiRequest) -> Result<ReplyReceiver, ErrorBody> {
+    async fn call(&self, request: ApiRequest, actor: Actor) -> Result<ReplyReceiver, ErrorBody> {
         let (reply, replies) = reply::channel();
-        let call = ApiCall { request, files: self.files.take(), reply };
+        let call = ApiCall { request, actor, files: self.files.take(), reply };
         self.calls.send_timeout(call, QUEUE_TIMEOUT).await.map_err(|error| match error {
             SendTimeoutError::Closed(_) => stopping(),
             SendTimeoutError::Timeout(_) => ErrorBody::new(ErrorCode::Error, "the node is too busy to take a request")
@@ -213,6 +223,17 @@ impl ApiConnection {
             Some((line, (!is_end).then_some((connection, replies))))
         })
     }
+}
+
+/// The actor of a request from the user `peer`. Only root may name another user in its place.
+fn actor(peer: Option<&str>, headers: &HeaderMap) -> Actor {
+    let named = |header| {
+        let name = percent_decode(headers.get(header)?.as_bytes()).decode_utf8_lossy();
+        Some(name.chars().filter(|c| is_printable(*c)).take(MAX_USER_CHARS).collect())
+            .filter(|name: &String| !name.is_empty())
+    };
+    let user = named(routes::USER_HEADER).filter(|_| peer.is_none_or(|peer| peer == "root"));
+    Actor { user: user.or(peer.map(str::to_owned)), proxy_user: named(routes::PROXY_USER_HEADER), ..Actor::default() }
 }
 
 async fn read_request(request: hyper::Request<Incoming>) -> Result<ApiRequest, ApiRejection> {

@@ -38,7 +38,7 @@ pub(crate) fn collect(data_dir: &Path, role: NodeRole, doctor: &DoctorView) -> V
         "status": response(ApiRequest::Status { explain: true }),
         "peers": response(ApiRequest::Peers {}),
         "channels": response(ApiRequest::Channels { product: None, channel: None }),
-        "history": response(ApiRequest::History { product: None, limit: HISTORY_ENTRIES }),
+        "history": response(ApiRequest::History { product: None, limit: HISTORY_ENTRIES, audit: false }),
         "events": or_error(events),
     });
     remove_secrets("", &mut report);

@@ -16,7 +16,7 @@ use super::{Runtime, TICK};
 use crate::common::tasks::boxed_oneshot;
 use crate::control::messages::{ErrorBody, ErrorCode, RequestProgress};
 use crate::control::reply::ReplySender;
-use crate::engine::io::Input;
+use crate::engine::io::{Actor, Input};
 use crate::publisher::keys::PassphraseProvider;
 
 /// A closure that a task sends to run on the event loop.
@@ -39,6 +39,8 @@ impl From<NodeStopping> for ErrorBody {
 #[derive(Debug, Clone)]
 pub(super) struct EventLoop {
     steps: mpsc::Sender<LoopStep>,
+    /// The actor that every event names which a step of this handle causes.
+    pub(super) actor: Arc<Actor>,
     pub(super) storage: NodeStorage,
     /// The leader lease; `None` unless this node is a seed that shares a bucket.
     pub(super) lease: Option<Arc<LeaderLease>>,
@@ -54,8 +56,13 @@ pub(super) struct EventLoop {
 
 impl EventLoop {
     pub(super) fn new(steps: mpsc::Sender<LoopStep>, storage: NodeStorage, lease: Option<Arc<LeaderLease>>) -> Self {
-        let (signing, pushing, fetched, unlock) = Default::default();
-        Self { steps, storage, lease, signing, pushing, fetched, passphrases: unlock }
+        let (actor, signing, pushing, fetched, unlock) = Default::default();
+        Self { steps, actor, storage, lease, signing, pushing, fetched, passphrases: unlock }
+    }
+
+    /// Returns a handle whose steps run on behalf of `actor`.
+    pub(super) fn acting_for(&self, actor: Actor) -> Self {
+        Self { actor: Arc::new(actor), ..self.clone() }
     }
 
     pub(super) fn is_seed(&self) -> bool {
@@ -68,7 +75,14 @@ impl EventLoop {
         step: impl for<'a> FnOnce(&'a mut Runtime) -> BoxFuture<'a, T> + Send + 'static,
     ) -> Result<T, NodeStopping> {
         let (send, result) = boxed_oneshot::<T>();
-        let step: LoopStep = Box::new(move |runtime| Box::pin(async move { send(step(runtime).await) }));
+        let actor = self.actor.clone();
+        let step: LoopStep = Box::new(move |runtime| {
+            Box::pin(async move {
+                let idle = std::mem::replace(&mut runtime.actor, actor);
+                send(step(runtime).await);
+                runtime.actor = idle;
+            })
+        });
         self.steps.send(step).await.map_err(|_| NodeStopping)?;
         result.await.ok_or(NodeStopping)
     }

@@ -3,9 +3,12 @@
 //! Verification never uses this module: signatures are counted in one place only. A signer has to know beforehand which
 //! keys are needed, and how many.
 
+use std::collections::BTreeSet;
+
 use crate::key::{KeyId, PublicKey};
 
 use super::delegation::Delegations;
+use super::envelope::Signature;
 use super::part::RoleName;
 use super::role::{Root, Targets, TopRole};
 use super::threshold::RoleAuthority;
@@ -66,6 +69,23 @@ impl TrustedMetadata {
             Some(top) => Some(self.root().signers(top)),
             None => self.role(&RoleName::targets())?.delegations.as_ref()?.signers(role),
         }
+    }
+
+    /// The keys whose valid signatures are on the root or targets role `role`, if it has changed since `before`. For
+    /// the audit trail only: a key that `before` lists counts too, because it may have signed its own removal.
+    pub fn signed_since(&self, before: &Self, role: &RoleName) -> BTreeSet<KeyId> {
+        let envelope = match self.role(role) {
+            Some(file) if before.role(role) != Some(file) => file.envelope(),
+            None if *role == RoleName::root() && before.root() != self.root() => self.root().envelope(),
+            _ => return BTreeSet::new(),
+        };
+        let Ok(envelope) = envelope else { return BTreeSet::new() };
+        let has_signed = |(keyid, key): &(KeyId, PublicKey)| {
+            let own = envelope.signatures().iter().filter(|signature| signature.keyid == *keyid);
+            own.filter_map(Signature::bytes).any(|bytes| key.verify(envelope.message(), &bytes))
+        };
+        let listed = [before, self].into_iter().filter_map(|trusted| trusted.signers(role));
+        listed.flat_map(|signers| signers.keys).filter(has_signed).map(|(keyid, _)| keyid).collect()
     }
 
     /// The keys of the role `members`, which sign the grants of the repository's members ([`crate::members`]).

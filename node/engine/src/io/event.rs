@@ -1,8 +1,13 @@
 //! Events that a node emits for operators: to its log, `updraft events` and `updraft history`.
 
+use std::collections::BTreeSet;
+use std::fmt;
+
 use semver::Version;
 use serde::{Deserialize, Serialize};
+use updraft_protocol::key::KeyId;
 use updraft_protocol::names::Product;
+use updraft_protocol::node_status::Label;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
 
@@ -27,6 +32,43 @@ pub struct HistoryRow {
     pub version: Option<Version>,
     /// A human-readable description.
     pub text: String,
+    /// Empty if the node acted by itself. Every other entry belongs to the audit trail.
+    #[serde(default, skip_serializing_if = "Actor::is_empty")]
+    pub by: Actor,
+}
+
+/// The people and credentials behind a request, and so behind the events that it causes.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Actor {
+    /// The user whom a sign-on proxy has named to the dashboard.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub proxy_user: Option<String>,
+    /// The user on this machine: the peer of the control socket or, if that is root, the user who ran `sudo`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
+    /// The ticket with which a request came over the network.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ticket: Option<Label>,
+    /// The keys that signed the change, apart from the seed's online keys.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub keys: BTreeSet<KeyId>,
+}
+
+impl Actor {
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+impl fmt::Display for Actor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut parts: Vec<String> = self.proxy_user.iter().map(|user| format!("proxy user {user}")).collect();
+        parts.extend(self.user.iter().map(|user| format!("user {user}")));
+        parts.extend(self.ticket.iter().map(|ticket| format!("ticket {ticket}")));
+        parts.extend(self.keys.iter().map(|key| format!("key {:.16}", key.as_str())));
+        f.write_str(&parts.join(", "))
+    }
 }
 
 /// The kind of an event, serialised in snake case.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use updraft_protocol::digest::Digest;
+use updraft_protocol::node_status::Label;
 use updraft_protocol::patch::Patch;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::push::PushRequest;
@@ -38,6 +39,8 @@ pub enum PushEffect {
         number: u64,
         /// The publisher, for display.
         peer: PeerId,
+        /// The publisher's ticket, as it was when the role arrived.
+        ticket: Option<Label>,
         push: PushRequest,
         /// The signed role metadata, byte for byte as pushed.
         file: Vec<u8>,

@@ -179,6 +179,7 @@ impl IncomingPushes {
             pushed_ms: now.mono_ms,
             progress_ms: now.mono_ms,
             bytes: 0,
+            ticket: None,
             file: Vec::new(),
             release: None,
             patches: Vec::new(),
@@ -269,6 +270,7 @@ impl IncomingPushes {
             self.pending.remove(index);
             return;
         };
+        self.pending[index].ticket = claims.map(|claims| claims.ticket.clone());
         let validated = push_rule::validate(&self.pending[index].push, &bytes, view, now.wall).and_then(|validated| {
             claims.map_or(Ok(()), |claims| push_rule::check_files(&validated, claims, view))?;
             Ok(validated)
@@ -453,9 +455,9 @@ fn refused(pending: &PendingPush, reason: &dyn std::fmt::Display) -> PushAction 
 
 fn sign(pending: &mut PendingPush, actions: &mut Vec<PushAction>) {
     pending.stage = IncomingStage::Signing;
-    let (number, peer) = (pending.number, pending.peer.clone());
+    let (number, peer, ticket) = (pending.number, pending.peer.clone(), pending.ticket.clone());
     let (push, file) = (pending.push.clone(), pending.file.clone());
-    actions.push(PushAction::Effect(Effect::Push(PushEffect::Sign { number, peer, push, file })));
+    actions.push(PushAction::Effect(Effect::Push(PushEffect::Sign { number, peer, ticket, push, file })));
 }
 
 /// The response to a push of a role version that is already published.

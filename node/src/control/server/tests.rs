@@ -270,3 +270,14 @@ async fn stopping_ends_every_request_and_removes_the_socket() {
     node.task.await.expect("no panic");
     assert!(!local::socket_path(node.dir.path()).exists());
 }
+
+#[test]
+fn only_root_may_name_another_user() {
+    let headers = [("updraft-user", "b%C3%B6b%0A"), ("updraft-proxy-user", "anna%40example.org")];
+    let headers = headers.iter().map(|(name, value)| (name.parse().expect("a name"), value.parse().expect("text")));
+    let headers: HeaderMap = headers.collect();
+    assert_eq!(actor(Some("root"), &headers).user.as_deref(), Some("böb"));
+    assert_eq!(actor(Some("root"), &HeaderMap::new()).user.as_deref(), Some("root"));
+    let Actor { user, proxy_user, .. } = actor(Some("updraft"), &headers);
+    assert_eq!((user.as_deref(), proxy_user.as_deref()), (Some("updraft"), Some("anna@example.org")));
+}

@@ -43,6 +43,13 @@ pub(crate) fn is_root() -> bool {
     geteuid().is_root()
 }
 
+/// The name of the user who runs this command. For root, that of the user who ran `sudo`, if any.
+#[expect(clippy::unnecessary_wraps, reason = "Windows may not know the user")]
+pub(crate) fn invoking_user() -> Option<String> {
+    let sudo_user = std::env::var("SUDO_USER").ok().filter(|user| is_root() && !user.is_empty());
+    Some(sudo_user.unwrap_or_else(|| user_name(geteuid().as_raw())))
+}
+
 /// The first bytes of an `SQLite` database.
 const SQLITE_MAGIC: &[u8; 16] = b"SQLite format 3\0";
 
@@ -109,7 +116,10 @@ pub(crate) fn as_owner<T: Send>(data_dir: &Path, work: impl FnOnce() -> T + Send
 }
 
 /// Returns the name of the user `uid`, or the number as text if `/etc/passwd` does not list the user.
-fn user_name(uid: u32) -> String {
+pub(super) fn user_name(uid: u32) -> String {
+    if uid == 0 {
+        return "root".to_owned();
+    }
     let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
     let number = uid.to_string();
     let found = users.lines().find_map(|line| {

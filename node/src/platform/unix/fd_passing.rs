@@ -70,6 +70,13 @@ pub(crate) struct FileStream {
     pub(crate) files: ReceivedFiles,
 }
 
+impl FileStream {
+    /// The name of the client's user, as the kernel reports it.
+    pub(crate) fn peer_user(&self) -> Option<String> {
+        self.stream.peer_cred().ok().map(|peer| super::access::user_name(peer.uid()))
+    }
+}
+
 impl AsyncRead for FileStream {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         loop {

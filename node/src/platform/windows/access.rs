@@ -15,6 +15,11 @@ pub(crate) fn open_named(path: &Path) -> io::Result<File> {
     if file.metadata()?.is_file() { Ok(file) } else { Err(io::Error::other("it is not a file")) }
 }
 
+/// The name of the user who runs this command.
+pub(crate) fn invoking_user() -> Option<String> {
+    std::env::var("USERNAME").ok()
+}
+
 /// Whether this process has administrator rights.
 pub(crate) fn is_root() -> bool {
     updraft_platform_windows::is_administrator()

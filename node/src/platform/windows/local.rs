@@ -128,6 +128,14 @@ pub(crate) struct FileStream {
     pub(crate) files: ReceivedFiles,
 }
 
+impl FileStream {
+    /// Always `None`: the node takes the client's word for its user.
+    #[expect(clippy::unused_self, reason = "Unix asks the connection")]
+    pub(crate) fn peer_user(&self) -> Option<String> {
+        None
+    }
+}
+
 impl AsyncRead for FileStream {
     fn poll_read(
         mut self: Pin<&mut Self>,

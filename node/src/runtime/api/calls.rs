@@ -80,8 +80,8 @@ pub(crate) fn unverified() -> ErrorBody {
 
 /// Serves local API requests until the node stops.
 pub(crate) async fn serve(event_loop: EventLoop, mut calls: mpsc::Receiver<ApiCall>) {
-    while let Some(ApiCall { request, files, reply }) = calls.recv().await {
-        let handler = CallHandler { event_loop: event_loop.clone(), reply: Arc::new(reply) };
+    while let Some(ApiCall { request, actor, files, reply }) = calls.recv().await {
+        let handler = CallHandler { event_loop: event_loop.acting_for(actor), reply: Arc::new(reply) };
         spawn(async move {
             if let ApiRequest::Events { follow, since } = request {
                 let reply = handler.reply;
@@ -113,9 +113,9 @@ impl CallHandler {
             ApiRequest::Fleet(request) => {
                 self.query(move |runtime| Ok(ApiResponse::Fleet(runtime.search_fleet(&request)))).await
             }
-            ApiRequest::History { product, limit } => {
+            ApiRequest::History { product, limit, audit } => {
                 let state = self.event_loop.storage.state.clone();
-                let entries = blocking(move || state.history(limit, product.as_ref())).await.map_err(failure)?;
+                let entries = blocking(move || state.history(limit, product.as_ref(), audit)).await.map_err(failure)?;
                 let naming = self.event_loop.query(move |runtime| runtime.name_machines(entries));
                 Ok(ApiResponse::History(HistoryView { schema: Schema, entries: naming.await? }))
             }

@@ -9,7 +9,7 @@ use updraft_protocol::time::UtcTime;
 
 use crate::control::messages::{self, ApiResponse};
 use crate::control::reply::ReplySender;
-use crate::engine::io::{EventKind, NodeEvent, eviction};
+use crate::engine::io::{Actor, EventKind, NodeEvent, eviction};
 
 /// Maximum number of events kept for later queries. When the log is full, the oldest event of the most frequent kind is
 /// evicted: peers that keep reconnecting must not push an alarm out of `updraft events`.
@@ -43,7 +43,7 @@ impl EventLog {
         }
     }
 
-    pub(crate) fn add(&mut self, event: &NodeEvent, now: UtcTime) -> messages::EventView {
+    pub(crate) fn add(&mut self, event: &NodeEvent, by: &Actor, now: UtcTime) -> messages::EventView {
         match event.kind {
             EventKind::Installed => self.installs_committed += 1,
             EventKind::RolledBack => self.installs_rolled_back += 1,
@@ -61,7 +61,7 @@ impl EventLog {
             peer: event.peer.as_ref().map(ToString::to_string),
             // Alarms are made from this, and the text may come from another machine.
             text: event.text.replace(|c| !is_printable(c), " "),
-            fields: serde_json::Map::new(),
+            fields: (!by.is_empty()).then(|| ("by".to_owned(), serde_json::json!(by))).into_iter().collect(),
         };
         self.followers.retain(|follower| !follower.is_closed());
         for follower in &self.followers {
@@ -106,7 +106,7 @@ mod tests {
     fn the_text_of_an_event_is_one_printable_line() {
         let text = "a\r\nBcc: b\u{202e}c".to_owned();
         let event = NodeEvent { kind: EventKind::Alarm, product: None, version: None, peer: None, text };
-        assert_eq!(EventLog::new(UNIX_EPOCH).add(&event, UtcTime::EPOCH).text, "a  Bcc: b c");
+        assert_eq!(EventLog::new(UNIX_EPOCH).add(&event, &Actor::default(), UtcTime::EPOCH).text, "a  Bcc: b c");
     }
 
     #[test]
@@ -114,7 +114,7 @@ mod tests {
         let now = UtcTime::from_unix(1_800_000_000);
         let mut events = EventLog::new(SystemTime::now());
         let add = |events: &mut EventLog, kind, text: String| {
-            events.add(&NodeEvent { kind, product: None, version: None, peer: None, text }, now);
+            events.add(&NodeEvent { kind, product: None, version: None, peer: None, text }, &Actor::default(), now);
         };
         add(&mut events, EventKind::Alarm, "look here".to_owned());
         for number in 0..5_000 {
@@ -139,11 +139,11 @@ mod tests {
             text: text.to_owned(),
         };
         let mut first = EventLog::new(started);
-        let last = (0..50).map(|number| first.add(&event(&number.to_string()), now).seq).last();
+        let last = (0..50).map(|number| first.add(&event(&number.to_string()), &Actor::default(), now).seq).last();
         let clocks = [("within the same second", started + Duration::from_millis(300)), ("set back", UNIX_EPOCH)];
         for (clock, started) in clocks {
             let mut second = EventLog::new(started);
-            second.add(&event("news"), now);
+            second.add(&event("news"), &Actor::default(), now);
             let (reply, mut received) = reply::channel();
             second.replay(Arc::new(reply), true, last);
             let line = received.next().now_or_never().flatten();

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use updraft_protocol::limits::MAX_CEREMONY_BYTES;
 use updraft_protocol::time::UtcTime;
-use updraft_protocol::tuf::{Ceremony, CeremonyError, RoleName, TrustedMetadata};
+use updraft_protocol::tuf::{Ceremony, CeremonyChange, CeremonyError, RoleName, TrustedMetadata};
 
 use super::signing::SignedChange;
 use crate::common::bounded;
@@ -100,7 +100,13 @@ pub(crate) fn sign(
     let timestamp_version = signed.version().unwrap_or(0);
     let response = ApplyView { schema: Schema, roles, root_version: signed.trusted.root().version, timestamp_version };
     let roles: Vec<String> = response.roles.iter().map(|role| format!("{} {}", role.role, role.version)).collect();
+    let changes = ceremony.changes().into_iter().filter(|change| {
+        // Releases have entries of their own, and could crowd out the keys.
+        use CeremonyChange::{Renewed, TargetAdded, TargetRemoved};
+        !matches!(change, Renewed { .. } | TargetAdded { .. } | TargetRemoved { .. })
+    });
     let text = format!("in effect from now on: {}", roles.join(", "));
+    let text = changes.fold(text, |text, change| format!("{text}; {change}"));
     let event = NodeEvent { kind: EventKind::KeysChanged, product: None, version: None, peer: None, text };
     Ok(SignedChange { signed, event: Some(event), response })
 }

@@ -9,7 +9,7 @@ use crate::control::channels::ChannelRequest;
 use crate::control::fleet::PausedRow;
 use crate::control::messages::{ErrorBody, ErrorCode};
 use crate::engine::Engine;
-use crate::engine::io::RolloutProgress;
+use crate::engine::io::{Actor, RolloutProgress};
 use crate::engine::publish::policy::ChannelChange;
 use crate::runtime::Runtime;
 use crate::runtime::event_loop::EventLoop;
@@ -23,7 +23,12 @@ impl EventLoop {
         progress: Box<RolloutProgress>,
     ) -> Result<(), ErrorBody> {
         let request = ChannelRequest { product, channel, change: ChannelChange::Progress(progress), dry_run: false };
-        match self.sign(None, move |view, keys, now| channel::sign(&request, view, keys, now)).await {
+        // The results decide, also if an operator's request made the seed look at them.
+        match self
+            .acting_for(Actor::default())
+            .sign(None, move |view, keys, now| channel::sign(&request, view, keys, now))
+            .await
+        {
             Err(body) if body.code != ErrorCode::NothingToDo => Err(body),
             _ => Ok(()),
         }

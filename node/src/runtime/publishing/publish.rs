@@ -37,7 +37,7 @@ use crate::control::messages::{ApiResponse, ErrorBody, ErrorCode, ProgressPhase,
 use crate::control::reply::ReplySender;
 use crate::control::results::{PatchRow, PublishView};
 use crate::control::views::Schema;
-use crate::engine::io::{Input, OperatorCommand, PushedRole};
+use crate::engine::io::{EventKind, Input, NodeEvent, OperatorCommand, PushedRole};
 use crate::engine::metadata::catalog::CatalogView;
 use crate::engine::publish::patch_bases::patch_bases;
 use crate::engine::publish::policy::rollout_text;
@@ -287,7 +287,11 @@ impl PublishSession {
             }
             let signed = publisher::add_product(&product, &publisher, view, keys, now);
             let signed = signed.map_err(|cause| publish_error(&cause))?;
-            Ok::<_, ErrorBody>(SignedChange { signed, event: None, response: () })
+            let role = RoleName::releases(&product);
+            let keys = signed.trusted.signers(&role).into_iter().flat_map(|signers| signers.keys);
+            let text = keys.fold(format!("{role} is new"), |text, (id, _)| format!("{text}; the key {id} may sign"));
+            let event = NodeEvent { kind: EventKind::KeysChanged, product: None, version: None, peer: None, text };
+            Ok::<_, ErrorBody>(SignedChange { signed, event: Some(event), response: () })
         });
         match adding.await {
             // Another publication was faster. The next step shows whether these keys may sign for the product.

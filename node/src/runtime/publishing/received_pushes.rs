@@ -1,6 +1,7 @@
 //! Releases that publishers push to this seed: disk space and signing.
 
 use updraft_protocol::digest::Digest;
+use updraft_protocol::node_status::Label;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::push::PushRequest;
 use updraft_protocol::time::UtcTime;
@@ -11,7 +12,7 @@ use super::retire;
 use super::signing::{SignError, SignedChange};
 use crate::common::tasks::spawn;
 use crate::control::messages::ErrorBody;
-use crate::engine::io::{EventKind, Input, NodeEvent, PushEffect, PushInput, SignOutcome};
+use crate::engine::io::{Actor, EventKind, Input, NodeEvent, PushEffect, PushInput, SignOutcome};
 use crate::engine::metadata::catalog::CatalogView;
 use crate::engine::publish::draft::is_online;
 use crate::engine::publish::push_rule::{RuleError, product_of};
@@ -76,12 +77,12 @@ impl Runtime {
                 let Some(view) = self.engine.catalog().cloned() else { return };
                 self.disk_job(DiskJob::AdmitPush { number, artifact, length, view }).await;
             }
-            PushEffect::Sign { number, peer, push, file } => self.sign_push(number, peer, push, file),
+            PushEffect::Sign { number, peer, ticket, push, file } => self.sign_push(number, peer, ticket, push, file),
         }
     }
 
-    fn sign_push(&self, number: u64, peer: PeerId, push: PushRequest, file: Vec<u8>) {
-        let event_loop = self.event_loop.clone();
+    fn sign_push(&self, number: u64, peer: PeerId, ticket: Option<Label>, push: PushRequest, file: Vec<u8>) {
+        let event_loop = self.event_loop.acting_for(Actor { ticket, ..Actor::default() });
         spawn(async move {
             let signing =
                 event_loop.sign(None, move |view, keys, now| sign(Some(&peer), &push, &file, view, keys, now));
@@ -116,7 +117,7 @@ pub(crate) fn sign(
     let product = product_of(&push.role);
     let (kind, version, text) = match (&verified.release, &push.release) {
         (Some(release), Some(pushed)) => {
-            let text = format!("published {} on {}", release.id, pushed.channel);
+            let text = format!("published {} on {}, sha256 {}", release.id, pushed.channel, release.artifact.short());
             (EventKind::Published, Some(release.id.version.clone()), text)
         }
         _ if verified.retired.is_empty() => (EventKind::Published, None, format!("{} was renewed", push.role)),

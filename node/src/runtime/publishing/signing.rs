@@ -24,9 +24,10 @@ use crate::config::NodeRole;
 use crate::control::messages::{ErrorBody, ErrorCode, ProgressPhase, RequestProgress};
 use crate::control::reply::ReplySender;
 use crate::engine::SigningReadiness;
-use crate::engine::io::{Effect, EventKind, Input, NodeEvent, SaveItem, StoreEffect};
+use crate::engine::io::{Actor, Effect, EventKind, Input, NodeEvent, SaveItem, StoreEffect};
 use crate::engine::metadata::catalog::CatalogView;
 use crate::engine::metadata::memory::MetadataMemory;
+use crate::engine::publish::draft::is_online;
 use crate::engine::publish::push_rule::product_of;
 use crate::engine::publish::signed::SignedMetadata;
 use crate::publisher::keys::KeyStore;
@@ -250,7 +251,7 @@ impl EventLoop {
         let signed = before.clone();
         let view = self.query(move |runtime| runtime.engine.view_to_sign(&signed)).await.map_err(SignError::from)?;
         let storage = self.storage.clone();
-        let (next, set) = blocking(move || {
+        let (next, set, keys) = blocking(move || {
             if let Some(newest) = storage.metadata.newest_root().filter(|newest| *newest > view.trusted.root().version)
             {
                 return Err(E::from(SignError::LacksRoot(newest)));
@@ -260,11 +261,16 @@ impl EventLoop {
             // disk.
             let _ = storage.members_keys.signing_keys(&next.signed.trusted.members_keys());
             let set = Arc::new(next.signed.full_set());
-            Ok::<_, E>((next, set))
+            let trusted = &next.signed.trusted;
+            let offline = trusted.signed_roles().into_iter().filter(|role| !is_online(role));
+            let keys = offline.flat_map(|role| trusted.signed_since(&view.trusted, &role)).collect();
+            Ok::<_, E>((next, set, keys))
         })
         .await?;
         let SignedChange { signed, event, response } = next;
-        self.publish(client, before, signed, set, event).await?;
+        self.acting_for(Actor { keys, ..Actor::clone(&self.actor) })
+            .publish(client, before, signed, set, event)
+            .await?;
         Ok(response)
     }
 

@@ -219,6 +219,7 @@ async fn begin(mut config: NodeConfig, is_online: bool) -> Result<RunningNode, S
         results,
         backlog: VecDeque::new(),
         event_loop: event_loop.clone(),
+        actor: Arc::default(),
         request_count: 0,
         expiry: NextExpiryCheck::default(),
         disk: DiskUsage::default(),

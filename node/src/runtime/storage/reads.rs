@@ -76,7 +76,8 @@ mod tests {
         let node = start_offline(config).await.expect("it starts");
         let writes = node.event_loop.storage.state.lock_connection();
         let asked = async {
-            let mut history = pin!(node.request::<IgnoredAny>(ApiRequest::History { product: None, limit: 10 }));
+            let mut history =
+                pin!(node.request::<IgnoredAny>(ApiRequest::History { product: None, limit: 10, audit: false }));
             tokio::select! {
                 biased;
                 _ = &mut history => panic!("it was read while somebody wrote"),

@@ -15,7 +15,9 @@ use updraft_protocol::time::UtcTime;
 
 use super::pending_writes::{PendingWrites, WriteError};
 use crate::common::tasks::{spawn, spawn_blocking};
-use crate::engine::io::{HoldChange, Input, NodeEvent, NodeRecord, PushInput, SaveItem, StepFailure, StoreEffect};
+use crate::engine::io::{
+    Actor, HoldChange, Input, NodeEvent, NodeRecord, PushInput, SaveItem, StepFailure, StoreEffect,
+};
 use crate::engine::metadata::catalog::CatalogView;
 use crate::runtime::failover::LeaderLease;
 use crate::runtime::install::journal::{self, PersistResult};
@@ -47,6 +49,7 @@ pub(crate) enum DiskJob {
     ForgetSignedAt,
     History {
         event: NodeEvent,
+        by: Arc<Actor>,
         at: UtcTime,
     },
     Checkpoint,
@@ -115,7 +118,7 @@ impl DiskWorker {
         match job {
             DiskJob::Store(effect) => self.store(effect),
             DiskJob::ForgetSignedAt => self.write(StateDb::forget_signed_at),
-            DiskJob::History { event, at } => self.write(move |state| state.append_history(&event, at)),
+            DiskJob::History { event, by, at } => self.write(move |state| state.append_history(&event, &by, at)),
             DiskJob::Checkpoint => self.checkpoint(),
             DiskJob::Fact(key, value) => self.write(move |state| state.put_fact(key, &value)),
             DiskJob::Barrier(reached) => {

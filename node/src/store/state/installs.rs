@@ -14,7 +14,7 @@ use updraft_protocol::names::Product;
 use updraft_protocol::time::UtcTime;
 
 use super::{StateDb, StateError, facts, history, to_json};
-use crate::engine::io::{AttemptOutcome, EventKind, InstalledRelease, JournalEntry, NodeEvent};
+use crate::engine::io::{Actor, AttemptOutcome, EventKind, InstalledRelease, JournalEntry, NodeEvent};
 
 /// Database key prefixes. The full key is the prefix followed by the path of an install directory.
 const JOURNAL: &str = "journal ";
@@ -91,7 +91,12 @@ impl StateDb {
             facts::update(transaction, &releases, |releases: &mut DirectoryReleases| releases.apply(outcome))?;
             let (kind, text) = (outcome.kind, outcome.text.clone());
             let (product, version) = (Some(entry.product.clone()), Some(outcome.version.clone()));
-            history::append(transaction, &NodeEvent { kind, product, version, peer: None, text }, now)
+            history::append(
+                transaction,
+                &NodeEvent { kind, product, version, peer: None, text },
+                &Actor::default(),
+                now,
+            )
         })
     }
 

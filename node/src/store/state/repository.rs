@@ -73,7 +73,7 @@ mod tests {
     use updraft_protocol::time::UtcTime;
 
     use super::*;
-    use crate::engine::io::{EventKind, NodeEvent, NodeRecord};
+    use crate::engine::io::{Actor, EventKind, NodeEvent, NodeRecord};
 
     fn database(directory: &tempfile::TempDir, name: &str) -> StateDb {
         StateDb::open(&directory.path().join(name)).expect("opened")
@@ -88,7 +88,7 @@ mod tests {
         let event = NodeEvent { kind: EventKind::Alarm, product: None, version: None, peer: None, text };
         old.put_repository(&Digest::ZERO, None).expect("written");
         old.put_nodes(&[(peer, NodeRecord::new(now))], &[]).expect("written");
-        old.append_history(&event, now).expect("written");
+        old.append_history(&event, &Actor::default(), now).expect("written");
         for (database, artifact) in [(&old, Digest::of(b"old")), (&new, Digest::of(b"new"))] {
             database.put_pin(&artifact, now).expect("written");
             database.put_artifact_secret(artifact.as_bytes()).expect("written");
@@ -99,7 +99,7 @@ mod tests {
         }
         assert_eq!(new.repository_rows().expect("read"), old.repository_rows().expect("read"));
         assert_eq!(new.nodes().expect("read"), old.nodes().expect("read"));
-        assert_eq!(new.history(9, None).expect("read").len(), 1);
+        assert_eq!(new.history(9, None, false).expect("read").len(), 1);
         assert_eq!(new.artifact_secret().expect("read"), Some(*Digest::of(b"old").as_bytes()));
         assert_eq!(new.pins().expect("read"), [(Digest::of(b"new"), now)]);
     }

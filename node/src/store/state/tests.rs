@@ -11,8 +11,8 @@ use updraft_test_support::small_disk::{SmallDisk, fill};
 
 use crate::engine::install::{Builds, SubscriptionSpec};
 use crate::engine::io::{
-    AttemptOutcome, DeviceKey, DeviceRecord, EventKind, HistoryRow, InstallDirection, InstallState, InstalledRelease,
-    JournalEntry, LearnedFacts, MembershipRecord, NodeEvent, PeerBan, SecurityFloor,
+    Actor, AttemptOutcome, DeviceKey, DeviceRecord, EventKind, HistoryRow, InstallDirection, InstallState,
+    InstalledRelease, JournalEntry, LearnedFacts, MembershipRecord, NodeEvent, PeerBan, SecurityFloor,
 };
 use crate::engine::peers::bans::MAX_BANS;
 
@@ -199,7 +199,7 @@ fn the_end_of_an_install_is_written_whole_or_not_at_all() {
     assert_eq!(database.last_entry(at).expect("read"), Some(line(InstallState::Committed)));
     let releases = database.releases(at).expect("read");
     assert_eq!((releases.installed, releases.previous), (Some(release(2)), Some(release(1))));
-    assert_eq!(database.history(10, None).expect("read").len(), 1);
+    assert_eq!(database.history(10, None, false).expect("read").len(), 1);
     database.forget_install(at).expect("forgotten");
     assert_eq!(
         (database.last_entry(at).expect("read"), database.releases(at).expect("read")),
@@ -232,18 +232,37 @@ fn history_is_bounded_and_read_latest_first() {
     let (_directory, database) = database();
     let event = happened(EventKind::FetchComplete, "editor");
     database
-        .write(|transaction| (0..MAX_HISTORY_ROWS).try_for_each(|_| history::append(transaction, &event, at(1))))
+        .write(|transaction| {
+            (0..MAX_HISTORY_ROWS).try_for_each(|_| history::append(transaction, &event, &Actor::default(), at(1)))
+        })
         .expect("appended");
     for (kind, name) in [(EventKind::Installed, "kiosk"), (EventKind::Alarm, "editor")] {
-        database.append_history(&happened(kind, name), at(2)).expect("appended");
+        database.append_history(&happened(kind, name), &Actor::default(), at(2)).expect("appended");
     }
     let kinds = |rows: Vec<HistoryRow>| rows.into_iter().map(|row| row.kind).collect::<Vec<_>>();
-    let all = kinds(database.history(u32::MAX, None).expect("read"));
+    let all = kinds(database.history(u32::MAX, None, false).expect("read"));
     assert_eq!((all.len(), &all[..2]), (MAX_HISTORY_ROWS as usize, &["alarm".to_owned(), "installed".to_owned()][..]));
-    assert_eq!(kinds(database.history(10, Some(&product("kiosk"))).expect("read")), ["installed"]);
+    assert_eq!(kinds(database.history(10, Some(&product("kiosk")), false).expect("read")), ["installed"]);
     let NodeEvent { product, version, text, .. } = happened(EventKind::Alarm, "editor");
-    let row = HistoryRow { at: at(2), kind: "alarm".to_owned(), product, version, text };
-    assert_eq!(database.history(1, None).expect("read"), [row]);
+    let row = HistoryRow { at: at(2), kind: "alarm".to_owned(), product, version, text, by: Actor::default() };
+    assert_eq!(database.history(1, None, false).expect("read"), [row]);
+}
+
+#[test]
+fn only_audit_entries_push_an_audit_entry_out() {
+    let (_directory, database) = database();
+    let append = |kind, user: Option<&str>, count| {
+        let (event, by) = (happened(kind, "editor"), Actor { user: user.map(str::to_owned), ..Actor::default() });
+        let all = |transaction: &_| (0..count).try_for_each(|_| history::append(transaction, &event, &by, at(1)));
+        database.write(|transaction| all(transaction)).expect("appended");
+    };
+    let audit = || database.history(u32::MAX, None, true).expect("read");
+    append(EventKind::KeysChanged, Some("anna"), 1);
+    append(EventKind::MemberJoined, None, 2 * MAX_HISTORY_ROWS + 1);
+    assert_eq!(audit().into_iter().map(|row| row.by.user).collect::<Vec<_>>(), [Some("anna".to_owned())]);
+    assert_eq!(database.history(u32::MAX, None, false).expect("read").len(), MAX_HISTORY_ROWS as usize + 1);
+    append(EventKind::Published, Some("bob"), 2 * MAX_HISTORY_ROWS);
+    assert_eq!(audit().len(), 2 * MAX_HISTORY_ROWS as usize, "the audit trail is bounded too");
 }
 
 #[test]

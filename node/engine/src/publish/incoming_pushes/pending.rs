@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use updraft_protocol::digest::Digest;
+use updraft_protocol::node_status::Label;
 use updraft_protocol::patch::Patch;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::push::{PushRequest, PushResponse, PushStage};
@@ -31,6 +32,8 @@ pub(super) enum IncomingStage {
 pub(super) struct PendingPush {
     pub(super) number: u64,
     pub(super) peer: PeerId,
+    /// The ticket of the peer, which may have disconnected when its push is signed. Set once the role has arrived.
+    pub(super) ticket: Option<Label>,
     pub(super) push: PushRequest,
     pub(super) stage: IncomingStage,
     pub(super) began_ms: u64,

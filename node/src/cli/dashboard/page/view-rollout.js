@@ -151,8 +151,13 @@ export function render(overview) {
     overview.history.length > 0 && h('section', {},
       h('h2', {}, 'History'),
       h('ul', { class: 'history' }, overview.history.slice(0, 8).map((entry) =>
-        h('li', {}, h('time', { datetime: entry.at }, when(entry.at, overview.as_of)), h('span', {}, prose(entry.text, overview.as_of)))))),
+        h('li', {}, h('time', { datetime: entry.at }, when(entry.at, overview.as_of)), h('span', {}, prose(entry.text, overview.as_of), actor(entry.by)))))),
   ];
+}
+
+function actor(by) {
+  const name = by?.proxy_user ?? by?.user ?? (by?.ticket && `ticket ${by.ticket}`);
+  return name ? ` (by ${name})` : '';
 }
 
 function summary([{ row, version, reply, states }], isPeer) {

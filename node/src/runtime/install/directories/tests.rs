@@ -58,7 +58,7 @@ impl Fixture {
     }
 
     fn history(&self) -> Vec<String> {
-        let rows = self.storage.state.history(10, None).expect("readable");
+        let rows = self.storage.state.history(10, None, false).expect("readable");
         rows.into_iter().map(|row| row.text).collect()
     }
 

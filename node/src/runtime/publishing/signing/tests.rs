@@ -11,6 +11,7 @@ use crate::config::{NodeConfig, NodeRole};
 use crate::control::channels::ChannelRequest;
 use crate::control::messages::{ApiRequest, PublishRequest};
 use crate::control::{ApiCall, reply};
+use crate::engine::io::Actor;
 use crate::engine::publish::policy::ChannelChange;
 use crate::runtime::start_offline;
 use crate::runtime::startup::open::NodeStorage;
@@ -94,7 +95,10 @@ async fn the_request_of_a_disconnected_client_is_not_signed() {
     let admit = || ApiRequest::Guests(crate::control::members::GuestsRequest::all());
     let (sender, client) = reply::channel();
     drop(client);
-    node.calls.send(ApiCall { request: admit(), files: Vec::new(), reply: sender }).await.expect("it runs");
+    node.calls
+        .send(ApiCall { request: admit(), actor: Actor::default(), files: Vec::new(), reply: sender })
+        .await
+        .expect("it runs");
     node.request::<Value>(admit()).await.expect("guests were not admitted before");
     node.stop();
     node.stopped().await;
