@@ -19,6 +19,7 @@ use crate::engine::publish::policy::{ChannelChange, ChannelSettings, SettingUpda
 use crate::runtime::startup::open::wall_clock;
 
 mod render;
+pub(super) mod wait;
 
 /// A `PRODUCT[:CHANNEL]` argument.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,6 +57,8 @@ pub(crate) enum ChannelCommand {
         #[arg(value_name = "PRODUCT[:CHANNEL]", value_parser = parse_spec)]
         target: Option<ChannelSpec>,
     },
+    /// Follow the rollout of a release, and exit with its result: 0 it runs, 7 it failed, 6 paused or replaced, 1 timeout
+    Wait(wait::WaitArgs),
     /// Change a channel: release, staged rollout, rolling update, automatic halt, downgrades
     Set(Box<SetArgs>),
     /// Promote a release to another channel, such as from beta to stable
@@ -282,6 +285,9 @@ impl ChannelArgs {
 pub(crate) fn run(command: ChannelCommand, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let (common, change) = match command {
         ChannelCommand::Show { target } => return show(target, global, output),
+        ChannelCommand::Wait(args) => {
+            return wait::follow(&args, &mut wait::local_api(&global.data_dir()?), output);
+        }
         ChannelCommand::Set(args) => {
             let settings = ChannelSettings {
                 release: args.release,

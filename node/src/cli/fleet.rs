@@ -93,7 +93,7 @@ fn render(view: &FleetView, why: bool, painter: Painter) -> String {
     }
     text += &render_nodes(view, painter);
     if why {
-        text += &render_outputs(view);
+        text += &render_outputs(&view.nodes);
     }
     let hidden = view.nodes_matching.saturating_sub(view.nodes.len() as u64);
     if hidden > 0 {
@@ -155,9 +155,9 @@ fn render_nodes(view: &FleetView, painter: Painter) -> String {
 }
 
 /// The output of each standing failure. Machines that have printed the same share one paragraph.
-fn render_outputs(view: &FleetView) -> String {
+pub(super) fn render_outputs(nodes: &[FleetNode]) -> String {
     let mut outputs: BTreeMap<(String, &str), Vec<String>> = BTreeMap::new();
-    for node in &view.nodes {
+    for node in nodes {
         for product in node.products.iter().filter(|product| product.now.state <= MachineState::Blocked) {
             let failed = product.results.last().filter(|result| result.has_failed);
             let of_install = failed.map(|result| (Some(&result.version), &result.output));

@@ -4,8 +4,9 @@ use std::fmt::Write as _;
 
 use clap::Args;
 use updraft_protocol::names::{Platform, normalise_platform};
-use updraft_protocol::units::{bytes, percent};
+use updraft_protocol::units::{bytes, parse_duration, percent};
 
+use super::channel::wait::{self, WaitArgs};
 use super::publisher::SeedFlags;
 use super::{CommandError, ExitCode, GlobalArgs, Output, absolute, attributes};
 use crate::control::messages::{ApiRequest, PublishRequest, RetireRequest};
@@ -23,6 +24,10 @@ pub(crate) struct PublishArgs {
     /// a file. PATH.sig is added automatically if `tauri build` made it
     #[arg(long = "attribute", value_name = "KEY=VALUE|@FILE", conflicts_with = "strip_top")]
     attributes: Vec<String>,
+    /// Follow the rollout for at most this long, and exit with its result, as `channel wait` does [default: 30m]
+    #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = wait::DEFAULT_TIMEOUT)]
+    #[arg(value_parser = parse_duration, conflicts_with = "dry_run")]
+    wait: Option<u64>,
     #[command(flatten)]
     seed: SeedFlags,
 }
@@ -38,7 +43,7 @@ pub(crate) struct RetireArgs {
 impl PublishArgs {
     /// Validates the arguments. The path in the returned request is absolute and exists.
     pub(super) fn request(self) -> Result<(PublishRequest, SeedFlags), CommandError> {
-        let Self { mut request, attributes, seed } = self;
+        let Self { mut request, attributes, seed, .. } = self;
         request.path = absolute(&request.path)?;
         let path = &request.path;
         if path.to_str().is_none() {
@@ -89,14 +94,15 @@ fn source_date_epoch(text: Option<&str>) -> Result<Option<i64>, CommandError> {
 }
 
 pub(crate) fn run(args: PublishArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
+    let (data_dir, wait) = (global.data_dir()?, args.wait.map(|timeout_s| WaitArgs::after(&args.request, timeout_s)));
     let (request, seed) = args.request()?;
-    let response = seed.submit::<PublishView>(&global.data_dir()?, ApiRequest::Publish(Box::new(request)), output)?;
+    let response = seed.submit::<PublishView>(&data_dir, ApiRequest::Publish(Box::new(request)), output)?;
     output.print(&response.view, |view, _| render(view))?;
     output.warn_all(&response.view.warnings);
     if response.view.timestamp_version.is_some() {
         response.note_if_offline(output);
     }
-    Ok(ExitCode::Ok)
+    wait.map_or(Ok(ExitCode::Ok), |wait| wait::follow(&wait, &mut wait::local_api(&data_dir), output))
 }
 
 fn render(view: &PublishView) -> String {
