@@ -56,7 +56,8 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use prometheus_client::registry::Registry;
 use serde::Serialize;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -323,6 +324,8 @@ pub(crate) async fn accept(listener: TcpListener, routes: Router, shutdown: Canc
         };
         match accepted {
             Ok((stream, address)) => {
+                // Small responses are sent at once. A failure here costs time, not correctness.
+                let _ = stream.set_nodelay(true);
                 let client = address.ip().to_canonical();
                 let routes = routes.clone().layer(Extension(ClientAddr(client)));
                 let serving = serve_connection(stream, slots.add(Some(client)), routes, shutdown.clone());
@@ -341,10 +344,14 @@ pub(crate) async fn accept(listener: TcpListener, routes: Router, shutdown: Canc
     }
 }
 
-async fn serve_connection(stream: TcpStream, slot: ConnectionSlot, routes: Router, shutdown: CancellationToken) {
+/// Serves `routes` on one connection, until it ends or is evicted, or until `shutdown`.
+pub(crate) async fn serve_connection(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    slot: ConnectionSlot,
+    routes: Router,
+    shutdown: CancellationToken,
+) {
     let slot = Arc::new(slot);
-    // Small responses are sent at once. A failure here costs time, not correctness.
-    let _ = stream.set_nodelay(true);
     let io = TokioIo::new(StallGuard::new(stream, STALL_TIMEOUT, Arc::clone(&slot)));
     let mut server = hyper::server::conn::http1::Builder::new();
     server.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);

@@ -1,7 +1,7 @@
 //! `updraft dashboard`: a web page that shows the fleet or, at a peer, this machine.
 //!
-//! The command serves the page on loopback only, and forwards the page's requests to the local API, which `updraft
-//! fleet` also uses. `docs/decisions/0040` gives the reasons.
+//! The command serves the page on loopback, or to a sign-on proxy, and forwards the page's requests to the local API,
+//! which `updraft fleet` also uses. `docs/decisions/0040` gives the reasons.
 
 use std::future::Future;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -23,6 +23,7 @@ use crate::gateway;
 
 mod auth;
 mod page;
+mod proxy;
 mod server;
 
 #[derive(Debug, Args)]
@@ -33,6 +34,8 @@ pub(crate) struct DashboardArgs {
     /// Allow this kind of change from the dashboard [default: read-only]
     #[arg(long, value_name = "ACTION", value_enum)]
     allow: Vec<DashboardAction>,
+    #[command(flatten)]
+    proxy: Option<proxy::SignOnProxy>,
 }
 
 /// A kind of change that the dashboard may be allowed to make.
@@ -42,7 +45,7 @@ pub(crate) enum DashboardAction {
     Rollout,
 }
 
-/// The URL of the page, with a one-time login code.
+/// The URL of the page, with a one-time login code unless a proxy signs users on.
 #[derive(Serialize)]
 struct DashboardUrlView {
     schema: Schema,
@@ -59,6 +62,21 @@ pub(super) struct DashboardServer {
 /// Serves the dashboard until Ctrl-C.
 pub(crate) fn run(args: &DashboardArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let data_dir = global.data_dir()?;
+    if let Some(proxy) = &args.proxy {
+        // A service may start before its node.
+        return block_on(async {
+            let (mut signals, mut listener) = (listen_for_stop()?, proxy.listen()?);
+            let dashboard = server::DashboardState { proxy: Some(proxy.clone()), ..new_state(data_dir, &args.allow)? };
+            let view = DashboardUrlView { schema: Schema, url: proxy.public_url.to_string() };
+            output.print(&view, |view, _| format!("{}\n", view.url))?;
+            tokio::select! {
+                () = signals.recv() => {}
+                () = proxy::serve(&mut listener, server::routes(Arc::new(dashboard))) => {}
+            }
+            listener.close();
+            Ok(ExitCode::Ok)
+        });
+    }
     // Fail early if no node is running: the page would be empty.
     drop(ApiClient::connect(&data_dir)?);
     block_on(async {
@@ -70,11 +88,17 @@ pub(crate) fn run(args: &DashboardArgs, global: &GlobalArgs, output: &mut Output
     })
 }
 
+fn new_state(data_dir: PathBuf, allow: &[DashboardAction]) -> Result<server::DashboardState, CommandError> {
+    let auth = auth::DashboardAuth::new()
+        .map_err(|error| CommandError::error(format!("the system has no random numbers: {error}")))?;
+    let may_change = allow.contains(&DashboardAction::Rollout);
+    Ok(server::DashboardState { auth, proxy: None, data_dir, may_change, cache: Mutex::default() })
+}
+
 impl DashboardServer {
     /// Starts serving the dashboard of the node in `data_dir`.
     pub(super) async fn start(data_dir: PathBuf, port: u16, allow: &[DashboardAction]) -> Result<Self, CommandError> {
-        let access = auth::DashboardAuth::new()
-            .map_err(|error| CommandError::error(format!("the system has no random numbers: {error}")))?;
+        let dashboard = new_state(data_dir, allow)?;
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let listen_error = |error| {
             CommandError::error(format!("cannot listen on {address}: {error}"))
@@ -82,9 +106,7 @@ impl DashboardServer {
         };
         let listener = TcpListener::bind(address).await.map_err(listen_error)?;
         let address = listener.local_addr().map_err(listen_error)?;
-        let (codes, stop) = (access.codes(), CancellationToken::new());
-        let may_change = allow.contains(&DashboardAction::Rollout);
-        let dashboard = server::DashboardState { auth: access, data_dir, may_change, cache: Mutex::default() };
+        let (codes, stop) = (dashboard.auth.codes(), CancellationToken::new());
         spawn(gateway::accept(listener, server::routes(Arc::new(dashboard)), stop.clone()));
         Ok(Self { address, codes, stop })
     }

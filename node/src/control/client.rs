@@ -47,8 +47,7 @@ pub enum ClientError {
 pub struct ApiClient {
     stream: local::Connection,
     socket: PathBuf,
-    /// The user of a sign-on proxy, on whose behalf the request is sent.
-    pub(crate) proxy_user: Option<String>,
+    proxy_user: Option<String>,
 }
 
 /// The streamed response to a request. Dropping it cancels the request.
@@ -79,6 +78,11 @@ impl ApiClient {
             }
             Err(source) => Err(ClientError::Unreachable { socket, source }),
         }
+    }
+
+    /// Sends the request on behalf of the user of a sign-on proxy.
+    pub(crate) fn for_proxy_user(self, proxy_user: Option<String>) -> Self {
+        Self { proxy_user, ..self }
     }
 
     /// Requests a file of the repository, by its path on the node's HTTP server. Returns `None` if the node lacks it.

@@ -8,6 +8,7 @@ use std::thread::{self, ThreadId};
 use data_encoding::BASE64URL_NOPAD;
 use semver::Version;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 use updraft_protocol::release::ArtifactFormat;
 use updraft_test_support::DEADLINE;
 

@@ -11,6 +11,7 @@ use data_encoding::HEXLOWER;
 use tokio::sync::watch;
 use updraft_protocol::digest::Digest;
 
+use super::proxy::SignOnProxy;
 use crate::common::lock::lock;
 use crate::gateway::has_local_host;
 
@@ -22,12 +23,14 @@ const KEY_HEADER: &str = "x-updraft-key";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum AuthFailure {
-    /// The `Host` header does not name this machine, as in a DNS rebinding attack.
+    /// The `Host` header does not name this machine or its proxy, as in a DNS rebinding attack.
     WrongHost,
     /// Another web page sent the request (cross-site request forgery).
     CrossSite,
     /// The browser has no valid code or session key.
     Unauthenticated,
+    /// The sign-on proxy has not named exactly one user.
+    NoProxyUser,
 }
 
 pub(super) struct DashboardAuth {
@@ -53,18 +56,26 @@ impl DashboardAuth {
         self.code.subscribe()
     }
 
-    /// Checks the host and origin of a request. Every request must pass.
-    pub(super) fn check_origin(method: &Method, path: &str, headers: &HeaderMap) -> Result<(), AuthFailure> {
+    /// Checks the host and origin of a request. Every request must pass. Behind a `proxy`, only this stops
+    /// other sites: browsers send the proxy's cookie by themselves.
+    pub(super) fn check_origin(
+        method: &Method,
+        path: &str,
+        headers: &HeaderMap,
+        proxy: Option<&SignOnProxy>,
+    ) -> Result<(), AuthFailure> {
         let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
         let host = text(header::HOST.as_str()).unwrap_or_default();
-        if !has_local_host(headers) {
-            return Err(AuthFailure::WrongHost);
-        }
-        // Any site, such as a chat, may link to the page itself: it shows nothing without the secrets.
+        let own_origin = match proxy.map(SignOnProxy::host_and_origin) {
+            Some((public, origin)) if host.eq_ignore_ascii_case(public) => origin.to_owned(),
+            None if has_local_host(headers) => format!("http://{host}"),
+            _ => return Err(AuthFailure::WrongHost),
+        };
+        // Any site, such as a chat, may link to the page itself: its files hold no data.
         let is_link = method == Method::GET && path == "/" && text("sec-fetch-dest") == Some("document");
         let is_same_site = text("sec-fetch-site").is_none_or(|site| matches!(site, "same-origin" | "none"));
         let origin = text(header::ORIGIN.as_str());
-        let is_same_origin = origin.map_or(method == Method::GET, |origin| origin == format!("http://{host}"));
+        let is_same_origin = origin.map_or(method == Method::GET, |origin| origin == own_origin);
         if (is_same_site && is_same_origin) || is_link { Ok(()) } else { Err(AuthFailure::CrossSite) }
     }
 
@@ -142,7 +153,7 @@ mod tests {
         ] {
             let method: Method = method.parse().expect("a method");
             assert_eq!(
-                DashboardAuth::check_origin(&method, path, &headers(pairs)),
+                DashboardAuth::check_origin(&method, path, &headers(pairs), None),
                 expected,
                 "{method} {path} {pairs:?}"
             );

@@ -17,6 +17,7 @@ use tokio::sync::Mutex;
 use super::super::CommandError;
 use super::auth::{AuthFailure, DashboardAuth};
 use super::page::FILES;
+use super::proxy::SignOnProxy;
 use crate::common::tasks::blocking;
 use crate::control::client::{ApiClient, ClientError};
 use crate::control::messages::ApiRequest as NodeRequest;
@@ -38,6 +39,8 @@ const CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-
 
 pub(super) struct DashboardState {
     pub(super) auth: DashboardAuth,
+    /// The proxy that signs users on, in place of login codes.
+    pub(super) proxy: Option<SignOnProxy>,
     /// The node's data directory.
     pub(super) data_dir: PathBuf,
     /// Whether the dashboard may pause, resume, advance and roll back channels.
@@ -72,7 +75,14 @@ async fn handle(State(dashboard): State<Arc<DashboardState>>, request: Request) 
 impl AuthFailure {
     fn into_response(self) -> Response {
         match self {
-            Self::WrongHost => error_response(StatusCode::MISDIRECTED_REQUEST, "this page is only at http://127.0.0.1"),
+            Self::WrongHost => error_response(
+                StatusCode::MISDIRECTED_REQUEST,
+                "this page is only at http://127.0.0.1, or at its --public-url; a proxy must pass the Host header on",
+            ),
+            Self::NoProxyUser => error_response(
+                StatusCode::FORBIDDEN,
+                "the sign-on proxy must name one user, in the header of --user-header",
+            ),
             Self::CrossSite => error_response(StatusCode::FORBIDDEN, "another web page sent this request"),
             Self::Unauthenticated => error_response(
                 StatusCode::UNAUTHORIZED,
@@ -110,22 +120,25 @@ impl DashboardState {
     async fn respond(&self, request: Request) -> Result<Response, AuthFailure> {
         let (head, body) = request.into_parts();
         let path = head.uri.path();
-        DashboardAuth::check_origin(&head.method, path, &head.headers)?;
+        DashboardAuth::check_origin(&head.method, path, &head.headers, self.proxy.as_ref())?;
+        let user = self.proxy.as_ref().map(|proxy| proxy.user(&head.headers)).transpose()?;
         if let Some((_, kind, text)) = FILES.iter().find(|(name, ..)| *name == path) {
             return Ok(([(header::CONTENT_TYPE, *kind)], *text).into_response());
         }
         // An oversized body is treated like an empty one.
         let body = to_bytes(body, MAX_BODY_BYTES).await.unwrap_or_default();
-        if (&head.method, path) == (&Method::POST, "/login") {
-            return self.login(&body);
+        if user.is_none() {
+            if (&head.method, path) == (&Method::POST, "/login") {
+                return self.login(&body);
+            }
+            self.auth.check_key(&head.headers)?;
         }
-        self.auth.check_key(&head.headers)?;
         if path == "/doctor" {
             return Ok(self.diagnose().await);
         }
         let target = head.uri.path_and_query().map_or(path, PathAndQuery::as_str);
         Ok(match decode(head.method.as_str(), target, &body) {
-            Ok(request) if self.permits(&request) => self.forward(target, request).await,
+            Ok(request) if self.permits(&request) => self.forward(target, request, user).await,
             Ok(_) => error_response(
                 StatusCode::FORBIDDEN,
                 "start the page with `updraft dashboard --allow rollout` to change a rollout here",
@@ -158,10 +171,10 @@ impl DashboardState {
     }
 
     /// Forwards a request to the node. Responses to queries are cached for all viewers.
-    async fn forward(&self, target: &str, request: NodeRequest) -> Response {
+    async fn forward(&self, target: &str, request: NodeRequest, user: Option<String>) -> Response {
         if matches!(request, NodeRequest::ChangeChannel(_)) {
             // Signing may take long. Viewers do not wait for it.
-            let value = self.call_node(request).await;
+            let value = self.call_node(request, user).await;
             self.cache.lock().await.clear();
             return value.map_or_else(failure, |value| json(StatusCode::OK, &value));
         }
@@ -170,7 +183,7 @@ impl DashboardState {
         if let Some((_, _, value)) = cache.iter().find(|(known, ..)| known == target) {
             return json(StatusCode::OK, value);
         }
-        match self.call_node(request).await {
+        match self.call_node(request, None).await {
             Ok(value) => {
                 let response = json(StatusCode::OK, &value);
                 cache.push((target.to_owned(), Instant::now(), value));
@@ -180,9 +193,10 @@ impl DashboardState {
         }
     }
 
-    async fn call_node(&self, request: NodeRequest) -> Result<Value, ClientError> {
+    async fn call_node(&self, request: NodeRequest, proxy_user: Option<String>) -> Result<Value, ClientError> {
         let data_dir = self.data_dir.clone();
-        blocking(move || ApiClient::connect(&data_dir)?.send(&request)?.finish::<Value>()).await
+        blocking(move || ApiClient::connect(&data_dir)?.for_proxy_user(proxy_user).send(&request)?.finish::<Value>())
+            .await
     }
 
     async fn diagnose(&self) -> Response {

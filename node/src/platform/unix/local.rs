@@ -75,9 +75,22 @@ pub(crate) struct ControlListener {
 impl ControlListener {
     /// Binds the control socket of the node in `data_dir`, as [`bind`] does. Must be called within a tokio runtime.
     pub(crate) fn bind(data_dir: &Path) -> io::Result<Self> {
-        let listener = bind(data_dir)?;
+        Self::new(bind(data_dir)?, socket_path(data_dir))
+    }
+
+    /// Binds a socket at `path` for this user and this group. Replaces the socket of a process that was killed.
+    pub(crate) fn bind_for_group(path: &Path) -> io::Result<Self> {
+        if with_usable_path(path, |path| Connection::connect(path)).is_ok() {
+            return Err(io::Error::other("another program listens there"));
+        }
+        let listener = bind_at(path)?;
+        std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o660))?;
+        Self::new(listener, path.to_owned())
+    }
+
+    fn new(listener: UnixListener, socket: PathBuf) -> io::Result<Self> {
         listener.set_nonblocking(true)?;
-        Ok(Self { listener: tokio::net::UnixListener::from_std(listener)?, socket: socket_path(data_dir) })
+        Ok(Self { listener: tokio::net::UnixListener::from_std(listener)?, socket })
     }
 
     /// Waits for the next client, and returns its connection.
@@ -109,21 +122,24 @@ impl ControlListener {
 ///
 /// The node can start even on a full disk, because the new socket reuses the space that the old one frees.
 pub(crate) fn bind(data_dir: &Path) -> io::Result<UnixListener> {
-    let path = socket_path(data_dir);
-    match std::fs::symlink_metadata(&path) {
+    bind_at(&socket_path(data_dir))
+}
+
+fn bind_at(path: &Path) -> io::Result<UnixListener> {
+    match std::fs::symlink_metadata(path) {
         Ok(found) if !found.file_type().is_socket() => {
             return Err(io::Error::new(
                 io::ErrorKind::AlreadyExists,
                 format!("{} is in the way and is not a socket; move it elsewhere", path.display()),
             ));
         }
-        Ok(_) => std::fs::remove_file(&path)?,
+        Ok(_) => std::fs::remove_file(path)?,
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         Err(_) => {}
     }
     // The socket listens before it gets its name, so that no client finds one that refuses.
-    let (listener, temp) = with_temp_name(data_dir, listen)?;
-    std::fs::rename(&temp, &path)?;
+    let (listener, temp) = with_temp_name(parent_of(path), listen)?;
+    std::fs::rename(&temp, path)?;
     // Nothing is left to remove.
     let _ = temp.keep();
     Ok(listener)

@@ -187,6 +187,11 @@ impl ControlListener {
         Ok(Self { name, next, file })
     }
 
+    /// Always fails: proxies do not connect to named pipes.
+    pub(crate) fn bind_for_group(_: &Path) -> io::Result<Self> {
+        Err(io::Error::other("the dashboard serves a proxy only on Linux and macOS"))
+    }
+
     /// Waits for the next client.
     pub(crate) async fn accept(&mut self) -> io::Result<FileStream> {
         let connected = self.next.connect().await;

@@ -21,7 +21,7 @@ async function send(path, options) {
   } catch ({ name }) {
     throw new Problem(name === 'TimeoutError'
       ? `The request timed out after ${TIMEOUT_MS / 1000} s. The node is busy, or the connection to its machine is lost.`
-      : 'The program updraft dashboard does not respond. Start it again.');
+      : 'The program updraft dashboard does not respond. Start it again. Behind a sign-on proxy, reload the page.');
   }
   const answer = await response.json().catch(() => ({ error: `The response cannot be read (${response.status}).` }));
   if (!response.ok) throw new Problem(answer.error, response.status === 401);

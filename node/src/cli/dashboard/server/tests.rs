@@ -8,7 +8,7 @@ fn dashboard(may_change: bool) -> (tempfile::TempDir, DashboardState) {
     let directory = tempfile::tempdir().expect("a directory");
     let access = DashboardAuth::new().expect("random numbers");
     let data_dir = directory.path().to_owned();
-    (directory, DashboardState { auth: access, data_dir, may_change, cache: Mutex::default() })
+    (directory, DashboardState { auth: access, proxy: None, data_dir, may_change, cache: Mutex::default() })
 }
 
 fn request(method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> Request {
@@ -120,5 +120,36 @@ async fn every_response_forbids_foreign_scripts_and_frames() {
         let policy = response.headers()["content-security-policy"].to_str().expect("text");
         assert!(policy.contains("default-src 'none'") && policy.contains("frame-ancestors 'none'"));
         assert!(!policy.contains("unsafe"));
+    }
+}
+
+#[tokio::test]
+async fn behind_a_proxy_a_request_needs_its_host_its_origin_and_one_user() {
+    let (_directory, dashboard) = dashboard(true);
+    let proxy = SignOnProxy {
+        public_url: "https://updates.example.org".parse().expect("a URL"),
+        user_header: "X-User".parse().expect("a name"),
+        socket: PathBuf::new(),
+    };
+    let key = key(&dashboard);
+    let dashboard = DashboardState { proxy: Some(proxy), ..dashboard };
+    let (host, origin, user) =
+        (("host", "updates.example.org"), ("origin", "https://updates.example.org"), ("x-user", "anna"));
+    // No node runs in the directory, so 502 means that the request has passed.
+    for (headers, expected) in [
+        (&[host, origin, user][..], 502),
+        (&[host, origin], 403),
+        (&[host, origin, ("x-updraft-key", &key)], 403),
+        (&[host, origin, ("x-user", "")], 403),
+        (&[host, origin, ("x-user", "mallory"), user], 403),
+        (&[host, user], 403),
+        (&[host, ("origin", "http://updates.example.org"), user], 403),
+        (&[host, ("origin", "https://wiki.example.org"), user], 403),
+        (&[("host", "localhost"), ("origin", "http://localhost"), user], 421),
+    ] {
+        let request = axum::http::Request::post("/v1/change_channel");
+        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+        let request = request.body(Body::from(r#"{"product":"a","channel":"stable","change":{"pause":{}}}"#));
+        assert_eq!(status(&dashboard, request.expect("a request")).await, expected, "{headers:?}");
     }
 }
