@@ -492,7 +492,7 @@ mod tests {
         for (days, renewed) in [(200, 1), (300, 2), (400, 2)] {
             let now = at(days * DAY_S);
             let pushed = sign(&products[0], None, &[], &view, &keys, now).expect("signed");
-            let trusted = accept(&pushed.push, &pushed.file, &view, &keys, now).expect("taken").0.trusted;
+            let trusted = accept(&pushed.push, &pushed.file, None, &view, &keys, now).expect("taken").0.trusted;
             let version = |role: &str| trusted.role(&role.parse().expect("a role name")).map_or(0, |role| role.version);
             let versions = ["targets", "releases-other", "releases-app"].map(version);
             assert_eq!((trusted.root().version, versions), (renewed, [renewed, renewed, 2]), "after {days} days");

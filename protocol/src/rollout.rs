@@ -116,6 +116,13 @@ pub struct ChannelPolicy {
     /// Products that this channel's product replaces on the machines to which it is assigned.
     #[serde(skip_serializing_if = "is_default")]
     pub instead_of: BTreeSet<Product>,
+    /// Whether a published release waits until an operator promotes it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub needs_approval: bool,
+    /// The releases that were published for approval, while they wait or are offered. Each has the tickets that
+    /// published its builds, which cannot approve it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub published_by: BTreeMap<Version, BTreeSet<Label>>,
     /// Fields of a later version of Updraft, which are preserved when the policy is signed again.
     #[serde(flatten)]
     pub unknown: Map<String, Value>,
@@ -209,6 +216,17 @@ impl ChannelPolicy {
     /// The version of the newest offer, whatever its state.
     pub fn newest_version(&self) -> Option<&Version> {
         self.offers.last().map(|offer| &offer.version)
+    }
+
+    /// The releases that wait for an approval, oldest first.
+    pub fn awaiting_approval(&self) -> impl Iterator<Item = &Version> {
+        let waits = |version: &&Version| Some(*version) > self.newest_version() && !self.yanked.contains(version);
+        self.published_by.keys().filter(waits)
+    }
+
+    /// Whether `version` waits for an approval.
+    pub fn awaits_approval(&self, version: &Version) -> bool {
+        self.awaiting_approval().any(|waiting| waiting == version)
     }
 
     /// Whether machines may install an offer that has reached them: it is neither halted nor yanked.

@@ -3,6 +3,7 @@
 
 use std::fmt;
 
+use clap::builder::BoolishValueParser;
 use clap::{Args, Subcommand};
 use semver::Version;
 use updraft_protocol::names::{Channel, Product, parse_version};
@@ -61,7 +62,7 @@ pub(crate) enum ChannelCommand {
     Wait(wait::WaitArgs),
     /// Change a channel: release, staged rollout, rolling update, automatic halt, downgrades
     Set(Box<SetArgs>),
-    /// Promote a release to another channel, such as from beta to stable
+    /// Promote a release to another channel, such as from beta to stable, or approve one that waits
     Promote {
         /// The product
         product: Product,
@@ -168,6 +169,9 @@ pub(crate) struct SetArgs {
     /// as group=web:1; `none` removes the limit
     #[arg(long = "max-unavailable", visible_alias = "turns", value_name = "KEY=VALUE:N|none", value_parser = parse_groups)]
     turns: Option<UpdateGroups>,
+    /// Let each published release wait for `channel promote`. The ticket that published it cannot promote it
+    #[arg(long, value_name = "on|off", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+    approval: Option<bool>,
 }
 
 #[derive(Debug, Args)]
@@ -301,6 +305,7 @@ pub(crate) fn run(command: ChannelCommand, global: &GlobalArgs, output: &mut Out
                 halt_silence_s: args.halt_silence,
                 max_head_age_s: args.max_head_age,
                 turns: args.turns,
+                approval: args.approval,
             };
             (args.changing, ChannelChange::Set(settings))
         }

@@ -127,6 +127,10 @@ fn render(view: &PublishView) -> String {
     if let Some(rollout) = &view.rollout {
         let _ = writeln!(text, "  goes to {rollout}");
     }
+    if view.awaits_approval {
+        let PublishView { product, version, channel, .. } = view;
+        let _ = writeln!(text, "  waits for approval: updraft channel promote {product} {version} --to {channel}");
+    }
     for patch in &view.patches {
         let percent = percent(patch.size_bytes, view.size_bytes);
         let _ = writeln!(text, "  patch from {}: {}, {percent} % of it", patch.from, bytes(patch.size_bytes));

@@ -153,6 +153,9 @@ pub struct PublishView {
     /// The stages of the rollout, as text. `None` without a staged rollout, that is, if the release is offered to all
     /// machines or to none.
     pub rollout: Option<String>,
+    /// Whether the channel offers the release only after `updraft channel promote`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_approval: bool,
     /// The artifact's target path in the TUF repository.
     pub target: String,
     pub format: String,

@@ -18,6 +18,7 @@ use updraft_protocol::rollout::{ChannelPause, ChannelPolicy};
 use updraft_protocol::time::UtcTime;
 use updraft_simulation::repository::{self, TestRepository};
 
+mod approval;
 mod changes;
 mod gates;
 mod history;

@@ -162,7 +162,7 @@ impl PushSeed {
 
     fn sign(&mut self, number: u64, push: &PushRequest, file: &[u8]) {
         let view = self.engine.catalog().cloned().expect("a seed has a set");
-        let outcome = match pushed::accept(push, file, &view, &TestKeys::default(), self.now().wall) {
+        let outcome = match pushed::accept(push, file, None, &view, &TestKeys::default(), self.now().wall) {
             Ok((signed, _)) => {
                 self.input(Input::Published { head: signed.head, files: signed.files });
                 SignOutcome::Done

@@ -25,6 +25,7 @@ mod routers;
 mod second_seed;
 mod self_update;
 mod systemd;
+mod team;
 mod update_path;
 
 const PROGRAM: TestProgram = TestProgram(env!("CARGO_BIN_EXE_updraft-under-test"));

@@ -156,6 +156,8 @@ pub enum EventKind {
     ChannelHalted,
     /// A machine of the fleet is the first to report that a release failed.
     ReleaseFailed,
+    /// A published release waits for an operator's approval.
+    ReleaseWaits,
     /// Machines of the fleet do not connect any more.
     MachinesGone,
     /// Signed metadata or a ticket expires soon, and must be renewed.
@@ -227,6 +229,7 @@ impl EventKind {
                 | Self::MetadataDistrusted
                 | Self::ChannelHalted
                 | Self::ReleaseFailed
+                | Self::ReleaseWaits
                 | Self::MachinesGone
                 | Self::ExpiresSoon
                 | Self::MachineRefused

@@ -24,6 +24,7 @@ pub use self::text::{halt_text, rollout_text, target_text};
 use crate::io::{CommandRefusal, RolloutProgress};
 use crate::metadata::catalog::CatalogView;
 
+pub mod approval;
 mod assign;
 mod offers;
 mod rollback;
@@ -126,6 +127,9 @@ pub struct ChannelSettings {
     pub max_head_age_s: Option<SettingUpdate<u64>>,
     /// The rolling update groups; an empty list removes them.
     pub turns: Option<Vec<RollingGroup>>,
+    /// Whether a published release waits until an operator promotes it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub approval: Option<bool>,
 }
 
 /// The result of a change, before it is signed.
@@ -261,6 +265,9 @@ impl PolicyEditor<'_> {
         self.report("stages open by", |policy| policy.advance.to_string());
         self.set_offer(settings.release.as_ref(), settings.rollout.as_ref(), settings.allow_downgrade.as_ref())?;
         self.set_halt(settings)?;
+        if let Some(needs_approval) = settings.approval {
+            self.set_approval(needs_approval);
+        }
         if let Some(age) = settings.max_head_age_s {
             self.policy.max_head_age_s = age.into_option();
             if let Some(age_s) = self.policy.max_head_age_s.filter(|age_s| *age_s < SHORT_HEAD_AGE_S) {

@@ -17,6 +17,7 @@ use updraft_protocol::release::{Release, is_same_release};
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::tuf::{RoleName, TargetInfo, Targets, TufError, Verified};
 
+use super::policy::approval;
 use super::retire;
 use crate::metadata::catalog::CatalogView;
 
@@ -152,8 +153,8 @@ pub fn check_version(view: &CatalogView, id: &ReleaseId, channel: &Channel) -> R
     }
 }
 
-/// Checks that `channel` offers the already published release `id` or a later version, so that publishing the release
-/// again is allowed.
+/// Checks that `channel` offers the already published release `id` or a later version, or awaits its approval, so
+/// that publishing the release again is allowed.
 ///
 /// # Errors
 ///
@@ -163,6 +164,7 @@ pub fn check_offered(view: &CatalogView, id: &ReleaseId, channel: &Channel) -> R
     let ReleaseId { product, version, .. } = id;
     match current_unless_yanked(view, id, channel)? {
         Some(current) if current >= *version => Ok(()),
+        _ if view.policy(product, channel)?.is_some_and(|policy| policy.awaits_approval(version)) => Ok(()),
         _ => Err(format!(
             "{version} was published before, and channel '{channel}' does not offer it; to change that, run this at the seed: `updraft channel promote {product} {version} --to {channel}`"
         )
@@ -293,6 +295,7 @@ pub fn validate(push: &PushRequest, data: &[u8], view: &CatalogView, now: UtcTim
         let (channel, permitted) = (&announced.channel, permitted.join(", "));
         return Err(format!("the release is not signed for channel '{channel}', only for: {permitted}").into());
     }
+    approval::check_build(view, &release)?;
     check_retired(&retired, &push.role, view, Some((&release, &announced.channel)))?;
     Ok(ValidatedPush { file, release: Some(Arc::new(release)), patches, retired })
 }

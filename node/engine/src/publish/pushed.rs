@@ -10,6 +10,7 @@ use semver::Version;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::Manifest;
 use updraft_protocol::names::{Channel, Product};
+use updraft_protocol::node_status::Label;
 use updraft_protocol::patch::Patch;
 use updraft_protocol::push::{PushRequest, PushedRelease};
 use updraft_protocol::release::Release;
@@ -19,7 +20,7 @@ use updraft_protocol::tuf::{RoleName, Targets, sign_role};
 
 use super::draft::{DraftError, KeySource, KeySourceError, MetadataDraft, TARGETS_DAYS};
 use super::patch_bases::needed_patches;
-use super::policy::{add_offer, new_channel, trim};
+use super::policy::{add_offer, approval, new_channel, trim};
 use super::push_rule::{self, RuleError, ValidatedPush};
 use super::signed::SignedMetadata;
 use crate::io::PushedRole;
@@ -120,8 +121,9 @@ fn retained_patches(new: &NewRelease<'_>, view: &CatalogView, now: UtcTime) -> B
         // Machines install the newest good offer, or one above it. A release without stages supersedes them all.
         let is_staged = new.rollout.or(policy.plan.as_ref()).is_some_and(|stages| stages.targets().count() > 1);
         let good = policy.offers.iter().rposition(|offer| policy.is_good(offer, now)).unwrap_or(0);
-        let offers = policy.offers.iter().skip(good).filter(|_| channel != new.channel || is_staged);
-        versions.extend(offers.map(|offer| &offer.version));
+        let offers =
+            policy.offers.iter().skip(good).filter(|_| channel != new.channel || is_staged || policy.needs_approval);
+        versions.extend(offers.map(|offer| &offer.version).chain(policy.awaiting_approval()));
     }
     let listed = view.patches.iter().filter(|patch| patch.product == *product).map(|patch| &**patch);
     needed_patches(view, &versions, listed.chain(new.patches.iter().map(|made| &made.patch)))
@@ -138,7 +140,7 @@ fn retire(role: &mut Targets, paths: &[String]) {
 }
 
 /// Signs a new metadata set that includes a pushed role unchanged, and offers the role's new release on the channel.
-/// Needs only the online keys.
+/// Where it needs approval, it waits instead, with the `ticket` of the publisher on record. Needs only the online keys.
 ///
 /// # Errors
 ///
@@ -146,6 +148,7 @@ fn retire(role: &mut Targets, paths: &[String]) {
 pub fn accept(
     push: &PushRequest,
     file: &[u8],
+    ticket: Option<&Label>,
     view: &CatalogView,
     keys: &dyn KeySource,
     now: UtcTime,
@@ -155,16 +158,23 @@ pub fn accept(
     let mut draft = MetadataDraft::of(view, now);
     draft.adopt_role(&validated.file);
     if let (Some(release), Some(pushed)) = (&validated.release, &push.release) {
-        let product = &release.id.product;
-        let before = view.channels.get(&(product.clone(), pushed.channel.clone()));
-        let mut policy =
-            before.map_or_else(|| new_channel(product, &pushed.channel), |policy| ChannelPolicy::clone(policy));
-        // The builds of a version may come hours apart. A later one leaves the rollout as the operator has it by then.
-        if policy.offer(&release.id.version).is_none() {
-            add_offer(&mut policy, &release.id.version, pushed.rollout.as_ref(), now)?;
-            trim(&mut policy, view, (product, &pushed.channel), now);
+        let (product, version) = (&release.id.product, &release.id.version);
+        for channel in &release.channels {
+            let before = view.channels.get(&(product.clone(), channel.clone()));
+            let mut policy =
+                before.map_or_else(|| new_channel(product, channel), |policy| ChannelPolicy::clone(policy));
+            if policy.needs_approval {
+                approval::add_waiting(&mut policy, version, ticket);
+                trim(&mut policy, view, (product, channel), now);
+            } else if *channel != pushed.channel {
+                continue;
+            } else if policy.offer(version).is_none() {
+                // The builds of a version may come hours apart. A later one leaves the rollout as the operator has it.
+                add_offer(&mut policy, version, pushed.rollout.as_ref(), now)?;
+                trim(&mut policy, view, (product, channel), now);
+            }
+            draft.set_channel(product, channel, &policy);
         }
-        draft.set_channel(product, &pushed.channel, &policy);
     }
     Ok((draft.sign(keys)?, validated))
 }

@@ -129,6 +129,10 @@ fn render_details(row: &ChannelRow, painter: Painter) -> String {
     let offers: String = progress.offers.iter().map(|offer| render_offer(offer, painter)).collect();
     let mut lines = Vec::new();
     lines.extend(policy.pause.iter().filter_map(|pause| Some(format!("paused: {}", pause.reason.as_ref()?))));
+    lines.extend(policy.needs_approval.then(|| "each release needs approval".to_owned()));
+    lines.extend(policy.awaiting_approval().map(|version| {
+        format!("{version} waits for approval: updraft channel promote {} {version} --to {}", row.product, row.channel)
+    }));
     lines.extend(progress.last_known_good.as_ref().map(|version| format!("last known good release: {version}")));
     let target = policy.rollback_target(super::wall_clock()).filter(|to| progress.last_known_good.as_ref() != Some(to));
     lines.extend(target.map(|version| format!("a rollback goes to {version}")));

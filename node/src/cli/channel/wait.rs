@@ -153,7 +153,8 @@ fn verdict(row: &ChannelRow, version: &Version, counts: RolloutCounts, percent: 
     } else if policy.newest_version() > Some(version) || policy.past.contains_key(version) {
         Some(WaitResult::Replaced)
     } else {
-        policy.pause.is_some().then_some(WaitResult::Paused)
+        // The approval may come together with the end of a pause.
+        (policy.pause.is_some() && !policy.awaits_approval(version)).then_some(WaitResult::Paused)
     }
 }
 
@@ -198,9 +199,10 @@ impl WaitArgs {
             return Err(CommandError::error("this node does not know the results of the rollout")
                 .with_hint("ask the seed; if it was just updated, restart it"));
         };
-        let offer = offer_of(row, &version);
+        let (offer, is_waiting) = (offer_of(row, &version), row.policy.awaits_approval(&version));
         let counts = match offer {
             Some(offer) if self.label.is_none() => RolloutCounts::of_stages(offer),
+            None if is_waiting => RolloutCounts::default(),
             _ => self.count_labelled(seed)?,
         };
         let mut result = verdict(row, &version, counts, self.percent);
@@ -209,13 +211,17 @@ impl WaitArgs {
                 pause.reason.clone().unwrap_or_else(|| "no reason was given".to_owned())
             }
             (Some(offer), _) => offer.text.clone(),
+            (None, _) if is_waiting => {
+                format!("waits for approval: updraft channel promote {product} {version} --to {channel}")
+            }
             (None, _) if result.is_some() => "not offered any more".to_owned(),
             (None, _) => {
                 return Err(CommandError::error(format!("{product}:{channel} does not offer {version}"))
                     .with_hint(format!("`updraft channel show {product}` lists the offers")));
             }
         };
-        let is_empty = result.is_none() && counts == RolloutCounts::default() && waited >= FOLLOWER_TIMEOUT;
+        let is_empty =
+            result.is_none() && !is_waiting && counts == RolloutCounts::default() && waited >= FOLLOWER_TIMEOUT;
         if is_empty && self.machines(seed, FleetRequest::default())?.nodes_matching == 0 {
             result = Some(WaitResult::NoMachines);
         }
@@ -282,7 +288,7 @@ fn render(view: &WaitView) -> String {
         WaitResult::Paused => "the channel is paused",
         WaitResult::Replaced => "the release was yanked or replaced",
         WaitResult::NoMachines => "no such machine follows the channel",
-        WaitResult::TimedOut => "the time is over; the rollout goes on",
+        WaitResult::TimedOut => "the time is over",
     };
     let mut text = format!("{}\n{result}\n", progress_text(view));
     for node in &view.machines {

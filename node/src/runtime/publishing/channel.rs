@@ -5,6 +5,7 @@ use std::time::Duration;
 use semver::Version;
 use tokio::time::timeout;
 use updraft_protocol::names::{Channel, Product};
+use updraft_protocol::node_status::Label;
 use updraft_protocol::rollout::ChannelPolicy;
 use updraft_protocol::rollout::legacy::ReleasePointer;
 use updraft_protocol::time::UtcTime;
@@ -19,7 +20,7 @@ use crate::engine::fleet::rollout_summary::RolloutSummary;
 use crate::engine::fleet::tally::InstallTally;
 use crate::engine::io::{EventKind, LeaseStatus, NodeEvent, OperatorCommand};
 use crate::engine::metadata::catalog::CatalogView;
-use crate::engine::publish::policy::{self, ChangeOutcome, ChannelChange};
+use crate::engine::publish::policy::{self, ChangeOutcome, ChannelChange, approval};
 use crate::publisher;
 use crate::publisher::keys::KeyStore;
 use crate::runtime::Runtime;
@@ -42,14 +43,18 @@ fn row(
     ChannelRow { product, channel, pointer, policy, rollout_percent, floor, outcomes, progress: None }
 }
 
-/// Computes the channel's next policy, without signing it.
+/// Computes the channel's next policy, without signing it. `ticket` is that of a request from the network.
 fn plan(
     request: &ChannelRequest,
+    ticket: Option<&Label>,
     view: &CatalogView,
     keys: &KeyStore,
     now: UtcTime,
 ) -> Result<ChangeOutcome, ErrorBody> {
     let (product, channel) = (&request.product, &request.channel);
+    if let Some((policy, ticket)) = view.channels.get(&(product.clone(), channel.clone())).zip(ticket) {
+        approval::check_ticket(policy, &request.change, ticket).map_err(|cause| refusal_error(&cause))?;
+    }
     let changed = policy::apply(view, product, channel, &request.change, now).map_err(|cause| refusal_error(&cause))?;
     match &changed.floor {
         Some(floor) if !publisher::policy::can_raise_floors(view, keys, now) => {
@@ -91,12 +96,13 @@ fn changed_view(
 /// Signs the next metadata set, with the requested change to a channel's policy.
 pub(crate) fn sign(
     request: &ChannelRequest,
+    ticket: Option<&Label>,
     view: &CatalogView,
     keys: &KeyStore,
     now: UtcTime,
 ) -> Result<SignedChange<ChannelChangeView>, ErrorBody> {
     let (product, channel) = (&request.product, &request.channel);
-    let changed = plan(request, view, keys, now)?;
+    let changed = plan(request, ticket, view, keys, now)?;
     let signed = publisher::policy::sign(&changed, product, channel, view, keys, now).map_err(failure)?;
     let halted = match &request.change {
         ChannelChange::Progress(progress) => progress.halted().last(),
@@ -144,6 +150,7 @@ impl CallHandler {
             });
             warnings.extend(inspecting.await.unwrap_or_default());
         }
+        let ticket = self.event_loop.actor.ticket.clone();
         let mut changed = if request.dry_run {
             let keys = self.event_loop.storage.keys.clone();
             let mut view = CatalogView::clone(&view);
@@ -151,13 +158,16 @@ impl CallHandler {
                 unsigned.map(|progress| ((request.product.clone(), request.channel.clone()), progress.next.into())),
             );
             let planning = blocking(move || {
-                plan(&request, &view, &keys, wall_clock()).map(|changed| changed_view(&request, changed, &view, None))
+                plan(&request, ticket.as_ref(), &view, &keys, wall_clock())
+                    .map(|changed| changed_view(&request, changed, &view, None))
             });
             planning.await?
         } else if let Some(changed) = self.change_brake(&request).await? {
             changed
         } else {
-            self.event_loop.sign(Some(&self.reply), move |view, keys, now| sign(&request, view, keys, now)).await?
+            self.event_loop
+                .sign(Some(&self.reply), move |view, keys, now| sign(&request, ticket.as_ref(), view, keys, now))
+                .await?
         };
         changed.affected = affected;
         changed.warnings.extend(warnings);
@@ -182,10 +192,9 @@ impl CallHandler {
         if self.event_loop.lease.as_ref().is_some_and(|lease| lease.status() == LeaseStatus::Held) {
             // A task of its own, because a signature that the bucket may have must not be abandoned.
             let event_loop = self.event_loop.clone();
-            let signing =
-                spawn(
-                    async move { event_loop.sign(None, move |view, keys, now| sign(&request, view, keys, now)).await },
-                );
+            let signing = spawn(async move {
+                event_loop.sign(None, move |view, keys, now| sign(&request, None, view, keys, now)).await
+            });
             if let Ok(Ok(Ok(signed))) = timeout(PAUSE_SIGNING_TIMEOUT, signing).await {
                 return Ok(Some(signed));
             }

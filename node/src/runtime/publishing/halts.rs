@@ -26,7 +26,7 @@ impl EventLoop {
         // The results decide, also if an operator's request made the seed look at them.
         match self
             .acting_for(Actor::default())
-            .sign(None, move |view, keys, now| channel::sign(&request, view, keys, now))
+            .sign(None, move |view, keys, now| channel::sign(&request, None, view, keys, now))
             .await
         {
             Err(body) if body.code != ErrorCode::NothingToDo => Err(body),

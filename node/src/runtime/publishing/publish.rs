@@ -217,7 +217,7 @@ impl PublishSession {
         let checking = self.event_loop.query(move |runtime| runtime.engine.stage_warnings(&followed, own.as_ref()));
         prepared.warnings.extend(checking.await?);
         if request.dry_run || prepared.is_published {
-            let mut response = publish_view(&request, &prepared, None);
+            let mut response = publish_view(&request, &prepared, &view, None);
             if prepared.is_published {
                 response.warnings.push("it was published before, the very same; nothing was done".to_owned());
             }
@@ -239,7 +239,7 @@ impl PublishSession {
                 Ok(retirable(view, &request.product, new, request.keep))
             })
             .await?;
-        let mut response = publish_view(&request, &prepared, Some(timestamp_version));
+        let mut response = publish_view(&request, &prepared, &view, Some(timestamp_version));
         if !retired.is_empty() {
             response.warnings.push(format!(
                 "retired {}: no channel needs it, and newer versions are listed (--keep N keeps more)",
@@ -444,8 +444,13 @@ fn patch_rows(prepared: &PreparedRelease) -> Vec<PatchRow> {
     prepared.patches.iter().map(row).collect()
 }
 
-/// Builds the response to a publish request.
-fn publish_view(request: &PublishRequest, prepared: &PreparedRelease, timestamp_version: Option<u64>) -> PublishView {
+/// Builds the response to a publish request, which began with the metadata `view`.
+fn publish_view(
+    request: &PublishRequest,
+    prepared: &PreparedRelease,
+    view: &CatalogView,
+    timestamp_version: Option<u64>,
+) -> PublishView {
     let release = &prepared.release;
     let mut warnings = prepared.warnings.clone();
     if release.id.platform == Platform::any() && release.content.entries > 1 {
@@ -454,6 +459,13 @@ fn publish_view(request: &PublishRequest, prepared: &PreparedRelease, timestamp_
                 .to_owned(),
         );
     }
+    let policy = view.channels.get(&(request.product.clone(), request.channel.clone()));
+    let awaits_approval = policy.is_some_and(|policy| {
+        policy.needs_approval && (!prepared.is_published || policy.awaits_approval(&request.version))
+    });
+    if awaits_approval && (request.rollout.is_some() || request.critical) {
+        warnings.push("the channel needs approval, so --rollout and --critical do not speed it up".to_owned());
+    }
     PublishView {
         schema: Schema,
         product: release.id.product.clone(),
@@ -461,6 +473,7 @@ fn publish_view(request: &PublishRequest, prepared: &PreparedRelease, timestamp_
         platform: release.id.platform.clone(),
         channel: request.channel.clone(),
         rollout: None,
+        awaits_approval,
         target: release.path.clone(),
         format: release.format.to_string(),
         sha256: release.artifact,

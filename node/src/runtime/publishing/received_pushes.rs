@@ -1,6 +1,7 @@
 //! Releases that publishers push to this seed: disk space and signing.
 
 use updraft_protocol::digest::Digest;
+use updraft_protocol::names::{Channel, ReleaseId};
 use updraft_protocol::node_status::Label;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::push::PushRequest;
@@ -12,6 +13,7 @@ use super::retire;
 use super::signing::{SignError, SignedChange};
 use crate::common::tasks::spawn;
 use crate::control::messages::ErrorBody;
+use crate::control::reply::ReplySender;
 use crate::engine::io::{Actor, EventKind, Input, NodeEvent, PushEffect, PushInput, SignOutcome};
 use crate::engine::metadata::catalog::CatalogView;
 use crate::engine::publish::draft::is_online;
@@ -20,6 +22,7 @@ use crate::engine::publish::pushed::{self, PushError};
 use crate::publisher::keys::KeyStore;
 use crate::runtime::Runtime;
 use crate::runtime::api::calls::failure;
+use crate::runtime::event_loop::EventLoop;
 use crate::runtime::startup::open::NodeStorage;
 use crate::runtime::storage::worker::DiskJob;
 
@@ -84,9 +87,7 @@ impl Runtime {
     fn sign_push(&self, number: u64, peer: PeerId, ticket: Option<Label>, push: PushRequest, file: Vec<u8>) {
         let event_loop = self.event_loop.acting_for(Actor { ticket, ..Actor::default() });
         spawn(async move {
-            let signing =
-                event_loop.sign(None, move |view, keys, now| sign(Some(&peer), &push, &file, view, keys, now));
-            let outcome = match signing.await {
+            let outcome = match event_loop.publish_role(None, Some(peer), push, file).await {
                 Ok(_) => SignOutcome::Done,
                 Err(SubmitError::Overtaken) => SignOutcome::Overtaken,
                 Err(SubmitError::Failed(body)) => {
@@ -99,17 +100,57 @@ impl Runtime {
     }
 }
 
-/// Adds `file`, a publisher's signed role metadata, to the next metadata set as it is, and signs the set. `peer` is the
-/// publisher's node, or `None` for a local publisher. The result's `response` is the new timestamp version.
-pub(crate) fn sign(
+impl EventLoop {
+    /// Publishes `file`, a publisher's signed role metadata, and returns the new timestamp version. `peer` is the
+    /// publisher's node, or `None` for a local publisher.
+    pub(super) async fn publish_role(
+        &self,
+        client: Option<&ReplySender>,
+        peer: Option<PeerId>,
+        push: PushRequest,
+        file: Vec<u8>,
+    ) -> Result<u64, SubmitError> {
+        let ticket = self.actor.ticket.clone();
+        let signing = self
+            .sign(client, move |view, keys, now| sign(peer.as_ref(), ticket.as_ref(), &push, &file, view, keys, now));
+        let (timestamp_version, alarm) = signing.await?;
+        if let Some(alarm) = alarm {
+            // Fails only while the node stops.
+            let _ = self.acting_for(Actor::default()).run(move |runtime| Box::pin(runtime.emit(alarm))).await;
+        }
+        Ok(timestamp_version)
+    }
+}
+
+/// The alarm for a release that begins to wait on `channel`, whose policy is still that of `view`.
+fn approval_alarm(id: &ReleaseId, channel: &Channel, view: &CatalogView) -> Option<NodeEvent> {
+    let ReleaseId { product, version, .. } = id.clone();
+    let policy = view.channels.get(&(product.clone(), channel.clone()))?;
+    let text = format!(
+        "{product} {version} waits for approval; `updraft channel promote {product} {version} --to {channel}` approves it"
+    );
+    let is_new = policy.needs_approval && !policy.awaits_approval(&version);
+    is_new.then_some(NodeEvent {
+        kind: EventKind::ReleaseWaits,
+        product: Some(product),
+        version: Some(version),
+        peer: None,
+        text,
+    })
+}
+
+/// Adds `file` to the next metadata set as it is, and signs the set. The response is the new timestamp version, and the
+/// alarm for a release that waits.
+fn sign(
     peer: Option<&PeerId>,
+    ticket: Option<&Label>,
     push: &PushRequest,
     file: &[u8],
     view: &CatalogView,
     keys: &KeyStore,
     now: UtcTime,
-) -> Result<SignedChange<u64>, SubmitError> {
-    let (signed, verified) = pushed::accept(push, file, view, keys, now).map_err(|cause| match &cause {
+) -> Result<SignedChange<(u64, Option<NodeEvent>)>, SubmitError> {
+    let (signed, verified) = pushed::accept(push, file, ticket, view, keys, now).map_err(|cause| match &cause {
         PushError::Rule(RuleError::NotNext { .. }) => SubmitError::Overtaken,
         PushError::Rule(rule) => SubmitError::Failed(rule_error(rule)),
         _ => SubmitError::Failed(failure(cause)),
@@ -129,6 +170,8 @@ pub(crate) fn sign(
     };
     let text = peer.map_or(text.clone(), |peer| format!("{text}, signed and pushed by {peer}"));
     let event = NodeEvent { kind, product, version, peer: peer.cloned(), text };
-    let response = signed.version().unwrap_or(0);
+    let new = verified.release.as_ref().zip(push.release.as_ref());
+    let alarm = new.and_then(|(release, pushed)| approval_alarm(&release.id, &pushed.channel, view));
+    let response = (signed.version().unwrap_or(0), alarm);
     Ok(SignedChange { signed, event: Some(event), response })
 }

@@ -9,7 +9,7 @@ use updraft_protocol::members::Refusal;
 use updraft_protocol::push::{PushResponse, PushStage};
 
 use super::publish::{PublishSession, rule_error};
-use super::received_pushes::{self, SubmitError};
+use super::received_pushes::SubmitError;
 use crate::control::messages::{ErrorBody, ProgressPhase, RequestProgress};
 use crate::engine::PushReadiness;
 use crate::engine::io::{Input, OperatorCommand, PushedRole};
@@ -155,10 +155,7 @@ impl PublishSession {
     pub(crate) async fn submit(&self, role: PushedRole) -> Result<SubmitOutcome, ErrorBody> {
         if self.event_loop.is_seed() {
             let PushedRole { push, file, .. } = role;
-            let signing = self.event_loop.sign(Some(&self.reply), move |view, keys, now| {
-                received_pushes::sign(None, &push, &file, view, keys, now)
-            });
-            return match signing.await {
+            return match self.event_loop.publish_role(Some(&self.reply), None, push, file).await {
                 Ok(timestamp_version) => Ok(SubmitOutcome::Published(timestamp_version)),
                 Err(SubmitError::Overtaken) => Ok(SubmitOutcome::Overtaken),
                 Err(SubmitError::Failed(body)) => Err(body),

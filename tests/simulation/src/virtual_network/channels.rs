@@ -60,7 +60,8 @@ impl VirtualNetwork {
         let release = &Release { irreversible_since: irreversible_since(&view, release), ..release.clone() };
         let new = NewRelease { release, patches: &[], channel: &channel, rollout };
         let role = pushed::sign(&product(), Some(new), &[], &view, &self.keys, now).expect("signed in memory");
-        let (signed, _) = pushed::accept(&role.push, &role.file, &view, &self.keys, now).expect("it may be published");
+        let (signed, _) =
+            pushed::accept(&role.push, &role.file, None, &view, &self.keys, now).expect("it may be published");
         self.apply_signed(signed);
     }
 

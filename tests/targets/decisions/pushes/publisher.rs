@@ -120,7 +120,8 @@ fn a_node_whose_neighbours_send_nothing_dials_the_seed_of_its_ticket() {
     let pushed = node.forge(Some(&next), &key(), |_| {});
     let view = node.engine.catalog().cloned().expect("a whole set");
     let wall = node.now().wall;
-    let (signed, _) = pushed::accept(&pushed.push, &pushed.file, &view, &TestKeys::default(), wall).expect("signed");
+    let (signed, _) =
+        pushed::accept(&pushed.push, &pushed.file, None, &view, &TestKeys::default(), wall).expect("signed");
     node.input(Input::Published { head: signed.head, files: signed.files });
     let found = node.engine.catalog().and_then(|view| view.release_of(&next.artifact).cloned()).expect("it is listed");
     node.input(Input::Operator(OperatorCommand::Fetch(found)));

@@ -62,7 +62,9 @@ impl Planner<'_> {
         {
             Some(GateReason::Immediate)
         } else {
-            let target = candidate.target.filter(|_| name == GateName::Window && candidate.offer.is_some())?;
+            // With approval, the publisher has no say in the pace.
+            let may_hurry = candidate.offer.is_some() && self.policy.is_some_and(|policy| !policy.needs_approval);
+            let target = candidate.target.filter(|_| name == GateName::Window && may_hurry)?;
             // A critical fix stays urgent when a newer release supersedes it.
             let mut fixes = std::iter::once(target).chain(self.builds_before(&target.id.version));
             let critical = fixes.find(|release| release.critical && !self.is_yanked(&release.id.version));

@@ -119,6 +119,11 @@ pub(crate) fn trim(
     let obsolete: BTreeSet<Version> = older.filter(is_obsolete).map(|offer| offer.version.clone()).collect();
     drop_offers(policy, now, |offer| obsolete.contains(&offer.version));
 
+    let mut published_by = std::mem::take(&mut policy.published_by);
+    let is_undecided =
+        |version: &Version| Some(version) > policy.newest_version() && !policy.past.contains_key(version);
+    published_by.retain(|version, _| policy.offer(version).is_some() || is_undecided(version));
+    policy.published_by = published_by;
     while policy.past.len() > MAX_PAST_OFFERS {
         policy.past.pop_first();
     }
@@ -209,7 +214,8 @@ impl PolicyEditor<'_> {
     }
 
     fn offer(&mut self, version: &Version, rollout: Option<&RolloutSchedule>) -> Result<(), CommandRefusal> {
-        self.permitted(version)?;
+        let builds = self.permitted(version)?;
+        self.approve(version, &builds);
         if self.policy.is_halted(version) {
             self.warnings.push(format!("{version} was halted on this channel, and begins a new rollout"));
         }

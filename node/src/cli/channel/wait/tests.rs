@@ -66,6 +66,15 @@ fn a_rollout_that_was_stopped_ends_the_wait() {
 }
 
 #[test]
+fn the_wait_goes_on_until_the_approval_is_refused() {
+    let (next, none) = (Version::new(2, 0, 0), RolloutCounts::default());
+    let mut row = channel("100@now", |policy| policy.published_by = [(next.clone(), [].into())].into());
+    assert_eq!(verdict(&row, &next, none, 100), None);
+    row.policy.yanked.insert(next.clone());
+    assert_eq!(verdict(&row, &next, none, 100), Some(Replaced));
+}
+
+#[test]
 fn a_failure_of_the_release_before_does_not_count() {
     let machine = |version: &str| {
         let results = [json!({"version": version, "number": 1, "has_failed": true})];
