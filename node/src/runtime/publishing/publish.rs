@@ -21,11 +21,11 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::Manifest;
-use updraft_protocol::names::{Platform, Product};
+use updraft_protocol::names::Product;
 use updraft_protocol::release::Release;
-use updraft_protocol::time::UtcTime;
 use updraft_protocol::tuf::RoleName;
 
+use self::response::{pause_warning, publish_view, stages};
 use super::signing::SignedChange;
 use super::submit::{SubmitOutcome, push_error};
 use super::{ceremony, retire};
@@ -35,14 +35,10 @@ use crate::common::tasks::blocking;
 use crate::config::NodeRole;
 use crate::control::messages::{ApiResponse, ErrorBody, ErrorCode, ProgressPhase, RequestProgress, RetireRequest};
 use crate::control::reply::ReplySender;
-use crate::control::results::{PatchRow, PublishView};
-use crate::control::views::Schema;
 use crate::engine::io::{EventKind, Input, NodeEvent, OperatorCommand, PushedRole};
 use crate::engine::metadata::catalog::CatalogView;
 use crate::engine::publish::patch_bases::patch_bases;
-use crate::engine::publish::policy::rollout_text;
 use crate::engine::publish::push_rule::RuleError;
-use crate::engine::publish::pushed::PreparedPatch;
 use crate::engine::publish::pushed::{self, NewRelease};
 use crate::engine::publish::retire::retirable;
 use crate::publisher::keys::KeyStore;
@@ -55,6 +51,7 @@ use crate::runtime::event_loop::EventLoop;
 use crate::runtime::install::journal::PersistResult;
 use crate::runtime::startup::open::wall_clock;
 
+mod response;
 #[cfg(test)]
 mod tests;
 
@@ -437,70 +434,4 @@ impl PublishSession {
 /// publisher that was killed.
 fn is_listed(release: &Release, view: &CatalogView) -> bool {
     view.releases.iter().any(|listed| listed.path == release.path && listed.artifact == release.artifact)
-}
-
-fn patch_rows(prepared: &PreparedRelease) -> Vec<PatchRow> {
-    let row = |made: &PreparedPatch| PatchRow { from: made.from.to_string(), size_bytes: made.patch.length };
-    prepared.patches.iter().map(row).collect()
-}
-
-/// Builds the response to a publish request, which began with the metadata `view`.
-fn publish_view(
-    request: &PublishRequest,
-    prepared: &PreparedRelease,
-    view: &CatalogView,
-    timestamp_version: Option<u64>,
-) -> PublishView {
-    let release = &prepared.release;
-    let mut warnings = prepared.warnings.clone();
-    if release.id.platform == Platform::any() && release.content.entries > 1 {
-        warnings.push(
-            "it is offered to every platform; say --platform linux-x86_64 (for example) if it is not for all"
-                .to_owned(),
-        );
-    }
-    let policy = view.channels.get(&(request.product.clone(), request.channel.clone()));
-    let awaits_approval = policy.is_some_and(|policy| {
-        policy.needs_approval && (!prepared.is_published || policy.awaits_approval(&request.version))
-    });
-    if awaits_approval && (request.rollout.is_some() || request.critical) {
-        warnings.push("the channel needs approval, so --rollout and --critical do not speed it up".to_owned());
-    }
-    PublishView {
-        schema: Schema,
-        product: release.id.product.clone(),
-        version: release.id.version.to_string(),
-        platform: release.id.platform.clone(),
-        channel: request.channel.clone(),
-        rollout: None,
-        awaits_approval,
-        target: release.path.clone(),
-        format: release.format.to_string(),
-        sha256: release.artifact,
-        size_bytes: release.length,
-        content_bytes: release.content.length,
-        entries: release.content.entries,
-        pieces: prepared.manifest.piece_count(),
-        dry_run: request.dry_run,
-        timestamp_version,
-        patches: patch_rows(prepared),
-        warnings,
-    }
-}
-
-/// Describes the staged rollout of the published release; `None` if all machines may install it now.
-fn stages(request: &PublishRequest, view: &CatalogView, now: UtcTime) -> Option<String> {
-    let policy = view.channels.get(&(request.product.clone(), request.channel.clone()))?;
-    let offer = policy.offer(&request.version).filter(|_| policy.pause.is_none())?;
-    (!policy.is_complete(offer, now)).then(|| rollout_text(policy, offer, now))
-}
-
-/// Returns a warning if the release's channel is paused, because no machine then installs the release.
-fn pause_warning(request: &PublishRequest, view: &CatalogView) -> Option<String> {
-    let (product, channel) = (&request.product, &request.channel);
-    let pause = view.channels.get(&(product.clone(), channel.clone()))?.pause.as_ref()?;
-    let why = pause.reason.as_ref().map(|why| format!(" ({why})")).unwrap_or_default();
-    Some(format!(
-        "channel '{channel}' is paused{why}: no machine installs it before `updraft channel resume {product}:{channel}`"
-    ))
 }
