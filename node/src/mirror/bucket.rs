@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::TryStreamExt as _;
 use futures::future::BoxFuture;
 use reqwest::header::{CACHE_CONTROL, ETAG, HeaderName, IF_MATCH, IF_NONE_MATCH, RANGE};
 use reqwest::{Method, StatusCode};
@@ -22,11 +21,15 @@ use rusty_s3::{Credentials, UrlStyle};
 use tokio::sync::watch;
 use url::Url;
 
+use self::parts::PartReader;
+use self::role::RoleCredentials;
 use super::target::{ByteStream, MirrorTarget};
 use crate::common::http_client::{LazyClient, describe_error, is_temporary, read_body};
 use crate::config::bucket::BucketAddress;
 
 mod credentials;
+mod parts;
+mod role;
 #[cfg(test)]
 mod tests;
 
@@ -81,6 +84,7 @@ pub(crate) struct Bucket {
     /// The S3 client's description of the bucket, used to build presigned URLs.
     s3: rusty_s3::Bucket,
     data_dir: PathBuf,
+    role: RoleCredentials,
     client: LazyClient,
     /// The error of the last request, if it failed.
     last_error: watch::Sender<Option<String>>,
@@ -115,8 +119,12 @@ impl BucketRequest {
 /// Extracts the S3 error code from a response, such as `NoSuchBucket`.
 fn error_code(body: &[u8]) -> String {
     let text = String::from_utf8_lossy(body);
-    let code = text.split_once("<Code>").and_then(|(_, rest)| rest.split_once("</Code>"));
-    code.map_or("", |(code, _)| code).chars().filter(char::is_ascii_alphanumeric).take(80).collect()
+    xml_text(&text, "Code").unwrap_or_default().chars().filter(char::is_ascii_alphanumeric).take(80).collect()
+}
+
+/// Returns the text of the first XML element with this name.
+fn xml_text<'x>(xml: &'x str, name: &str) -> Option<&'x str> {
+    Some(xml.split_once(&format!("<{name}>"))?.1.split_once('<')?.0)
 }
 
 /// Returns an XML response body as text, with Google's namespace for listings replaced by that of AWS.
@@ -153,10 +161,10 @@ fn cache_control(path: &str) -> &'static str {
 }
 
 impl Bucket {
-    /// Prepares a client without sending a request. Credentials come from the environment, or from a file below the
-    /// data directory.
+    /// Prepares a client without sending a request. Credentials come from the environment, from a file below the
+    /// data directory, or else from this machine's role.
     pub(crate) fn open(address: &BucketAddress, data_dir: &Path) -> Result<Self, BucketError> {
-        let set = |name| std::env::var(name).ok().filter(|value: &String| !value.is_empty());
+        let set = |name: &str| std::env::var(name).ok().filter(|value: &String| !value.is_empty());
         let region = address.region.clone().or_else(|| set("AWS_REGION")).or_else(|| set("AWS_DEFAULT_REGION"));
         let region = region.unwrap_or_else(|| "us-east-1".to_owned());
         let refused = |reason: String| BucketError::Refused(format!("{address} cannot be used: {reason}"));
@@ -167,10 +175,11 @@ impl Bucket {
             let server = named.unwrap_or_else(|| format!("https://s3.{region}.amazonaws.com"));
             server.parse::<Url>().map_err(|error| refused(format!("its server '{server}' is no URL: {error}")))?
         };
+        let role = RoleCredentials::new(&set, &region);
         let bucket = rusty_s3::Bucket::new(endpoint, UrlStyle::Path, address.name.clone(), region);
         let s3 = bucket.map_err(|error| refused(error.to_string()))?;
         let (address, data_dir) = (address.clone(), data_dir.to_owned());
-        Ok(Self { address, s3, data_dir, client: LazyClient::default(), last_error: watch::Sender::new(None) })
+        Ok(Self { address, s3, data_dir, role, client: LazyClient::default(), last_error: watch::Sender::new(None) })
     }
 
     /// Returns a watch on the error of the most recent request. The value is `None` if that request succeeded.
@@ -182,9 +191,18 @@ impl Bucket {
         format!("{}{path}", self.address.prefix)
     }
 
-    fn credentials(&self) -> Result<Credentials, BucketError> {
-        let found = credentials::find(&self.data_dir);
-        found.map_err(|reason| BucketError::Refused(format!("{} cannot be used: {reason}", self.address)))
+    async fn credentials(&self) -> Result<Credentials, BucketError> {
+        let refused = |reason| BucketError::Refused(format!("{} cannot be used: {reason}", self.address));
+        if let Some(stored) = credentials::find(&self.data_dir).map_err(refused)? {
+            return Ok(stored);
+        }
+        // Boxed, so that each kind of request does not grow by this future.
+        Box::pin(self.role.get(jiff::Timestamp::now().as_second())).await.map_err(|reason| {
+            refused(format!(
+                "there are no credentials for it ({reason}): give this machine a role, or {}",
+                credentials::HINT
+            ))
+        })
     }
 
     async fn send(&self, request: &BucketRequest) -> Result<BucketResponse, BucketError> {
@@ -251,7 +269,7 @@ impl Bucket {
 
     /// Reads a whole file; `None` if it does not exist.
     pub(crate) async fn read(&self, path: &str, max_bytes: u64) -> Result<Option<BucketObject>, BucketError> {
-        let url = GetObject::new(&self.s3, Some(&self.credentials()?), &self.key(path)).sign(SIGNATURE_TTL);
+        let url = GetObject::new(&self.s3, Some(&self.credentials().await?), &self.key(path)).sign(SIGNATURE_TTL);
         let response = self.send_retrying(&BucketRequest { max_bytes, ..BucketRequest::new(Method::GET, url) }).await?;
         let exists = response.status.is_success();
         Ok(exists.then(|| BucketObject { etag: response.etag.unwrap_or_default(), bytes: response.body }))
@@ -259,7 +277,7 @@ impl Bucket {
 
     /// Reads a range of a file; `None` if the file does not exist or is too short.
     pub(crate) async fn read_range(&self, path: &str, range: Range<u64>) -> Result<Option<Vec<u8>>, BucketError> {
-        let url = GetObject::new(&self.s3, Some(&self.credentials()?), &self.key(path)).sign(SIGNATURE_TTL);
+        let url = GetObject::new(&self.s3, Some(&self.credentials().await?), &self.key(path)).sign(SIGNATURE_TTL);
         let length = range.end.saturating_sub(range.start);
         let request = BucketRequest { max_bytes: length, ..BucketRequest::new(Method::GET, url) };
         let request = request.with(RANGE, format!("bytes={}-{}", range.start, range.end.saturating_sub(1)));
@@ -269,13 +287,13 @@ impl Bucket {
 
     /// The `ETag` of a file, which changes when the file is replaced; `None` if it does not exist.
     pub(crate) async fn etag(&self, path: &str) -> Result<Option<String>, BucketError> {
-        let url = HeadObject::new(&self.s3, Some(&self.credentials()?), &self.key(path)).sign(SIGNATURE_TTL);
+        let url = HeadObject::new(&self.s3, Some(&self.credentials().await?), &self.key(path)).sign(SIGNATURE_TTL);
         let response = self.send_retrying(&BucketRequest::new(Method::HEAD, url)).await?;
         Ok(response.etag.filter(|_| response.status.is_success()))
     }
 
-    fn put_request(&self, path: &str, bytes: &Bytes) -> Result<BucketRequest, BucketError> {
-        let url = PutObject::new(&self.s3, Some(&self.credentials()?), &self.key(path)).sign(SIGNATURE_TTL);
+    async fn put_request(&self, path: &str, bytes: &Bytes) -> Result<BucketRequest, BucketError> {
+        let url = PutObject::new(&self.s3, Some(&self.credentials().await?), &self.key(path)).sign(SIGNATURE_TTL);
         let request = BucketRequest { body: bytes.clone(), ..BucketRequest::new(Method::PUT, url) };
         Ok(request.with(CACHE_CONTROL, cache_control(path)))
     }
@@ -320,7 +338,7 @@ impl Bucket {
         expected: Option<&str>,
     ) -> Result<Option<String>, BucketError> {
         let (condition, etag) = expected.map_or((IF_NONE_MATCH, "*"), |etag| (IF_MATCH, etag));
-        let response = self.send_once(&self.put_request(path, bytes)?.with(condition, etag)).await?;
+        let response = self.send_once(&self.put_request(path, bytes).await?.with(condition, etag)).await?;
         Ok(response.etag.filter(|_| response.status.is_success()))
     }
 
@@ -328,9 +346,10 @@ impl Bucket {
     /// could then both sign, and produce conflicting metadata.
     pub(crate) async fn check_conditional_writes(&self, path: &str) -> Result<(), BucketError> {
         let bytes = Bytes::from_static(b"Updraft tests here whether the store respects conditions.\n");
-        self.send_retrying(&self.put_request(path, &bytes)?).await?;
+        self.send_retrying(&self.put_request(path, &bytes).await?).await?;
         for (condition, etag) in [(IF_NONE_MATCH, "*"), (IF_MATCH, BOGUS_ETAG)] {
-            let response = self.send_retrying(&self.put_request(path, &bytes)?.with(condition.clone(), etag)).await?;
+            let response =
+                self.send_retrying(&self.put_request(path, &bytes).await?.with(condition.clone(), etag)).await?;
             if response.status.is_success() {
                 return Err(BucketError::Refused(format!(
                     "the store of {} ignores the condition {condition}, so that two seeds could sign against each other; use another store, such as that of AWS, Cloudflare R2, MinIO or SeaweedFS",
@@ -343,7 +362,7 @@ impl Bucket {
 
     /// Writes a file as a multipart upload.
     async fn put_multipart(&self, path: &str, length: u64, content: &mut PartReader) -> io::Result<()> {
-        let (credentials, key) = (self.credentials()?, self.key(path));
+        let (credentials, key) = (self.credentials().await?, self.key(path));
         let url = CreateMultipartUpload::new(&self.s3, Some(&credentials), &key).sign(SIGNATURE_TTL);
         let response =
             self.send_retrying(&BucketRequest::new(Method::POST, url).with(CACHE_CONTROL, cache_control(path))).await?;
@@ -366,14 +385,15 @@ impl Bucket {
             let part = content.take(left.min(part_bytes)).await?;
             left -= part.len() as u64;
             let number = u16::try_from(etags.len() + 1).map_err(io::Error::other)?;
-            let url = UploadPart::new(&self.s3, Some(&self.credentials()?), &key, number, upload).sign(SIGNATURE_TTL);
+            let url =
+                UploadPart::new(&self.s3, Some(&self.credentials().await?), &key, number, upload).sign(SIGNATURE_TTL);
             let response =
                 self.send_retrying(&BucketRequest { body: part, ..BucketRequest::new(Method::PUT, url) }).await?;
             etags.push(response.etag.ok_or_else(|| self.bad_response(&"a part has no tag"))?);
         }
         content.expect_end().await?;
         let request = {
-            let (credentials, etags) = (self.credentials()?, etags.iter().map(String::as_str));
+            let (credentials, etags) = (self.credentials().await?, etags.iter().map(String::as_str));
             let end = CompleteMultipartUpload::new(&self.s3, Some(&credentials), &key, upload, etags);
             let request = BucketRequest::new(Method::POST, end.sign(SIGNATURE_TTL));
             BucketRequest { body: end.body().into(), ..request }
@@ -393,42 +413,6 @@ impl Bucket {
     }
 }
 
-/// Cuts a byte stream into parts of the requested lengths.
-struct PartReader {
-    content: ByteStream,
-    left_over: Bytes,
-}
-
-impl PartReader {
-    /// Whether the stream has more bytes. If so, `left_over` holds the next bytes afterwards.
-    async fn has_more(&mut self) -> io::Result<bool> {
-        while self.left_over.is_empty() {
-            match self.content.try_next().await? {
-                Some(part) => self.left_over = part,
-                None => return Ok(false),
-            }
-        }
-        Ok(true)
-    }
-
-    async fn take(&mut self, length: u64) -> io::Result<Bytes> {
-        let length = usize::try_from(length).map_err(io::Error::other)?;
-        let mut part = Vec::with_capacity(length);
-        while part.len() < length {
-            if !self.has_more().await? {
-                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "a file is shorter than it should be"));
-            }
-            let next = self.left_over.split_to(self.left_over.len().min(length - part.len()));
-            part.extend_from_slice(&next);
-        }
-        Ok(part.into())
-    }
-
-    async fn expect_end(&mut self) -> io::Result<()> {
-        if self.has_more().await? { Err(io::Error::other("a file is longer than it should be")) } else { Ok(()) }
-    }
-}
-
 impl MirrorTarget for Bucket {
     fn put<'a>(&'a self, path: &'a str, length: u64, content: ByteStream) -> BoxFuture<'a, io::Result<()>> {
         Box::pin(async move {
@@ -438,7 +422,7 @@ impl MirrorTarget for Bucket {
             }
             let bytes = content.take(length).await?;
             content.expect_end().await?;
-            self.send_retrying(&self.put_request(path, &bytes)?).await?;
+            self.send_retrying(&self.put_request(path, &bytes).await?).await?;
             Ok(())
         })
     }
@@ -452,7 +436,7 @@ impl MirrorTarget for Bucket {
             let (mut found, mut token) = (Vec::new(), None::<String>);
             loop {
                 let url = {
-                    let credentials = self.credentials()?;
+                    let credentials = self.credentials().await?;
                     let mut list = ListObjectsV2::new(&self.s3, Some(&credentials));
                     list.with_prefix(self.key(&format!("{prefix}/")));
                     if let Some(token) = &token {
@@ -476,7 +460,8 @@ impl MirrorTarget for Bucket {
 
     fn remove<'a>(&'a self, path: &'a str) -> BoxFuture<'a, io::Result<()>> {
         Box::pin(async move {
-            let url = DeleteObject::new(&self.s3, Some(&self.credentials()?), &self.key(path)).sign(SIGNATURE_TTL);
+            let url =
+                DeleteObject::new(&self.s3, Some(&self.credentials().await?), &self.key(path)).sign(SIGNATURE_TTL);
             self.send_retrying(&BucketRequest::new(Method::DELETE, url)).await?;
             Ok(())
         })

@@ -13,9 +13,11 @@ use axum::extract::Query;
 use axum::http::{HeaderMap, Method, Response, StatusCode, Uri, header};
 use updraft_protocol::digest::Digest;
 
+pub use self::roles::{FakeRoleService, RoleState};
 pub use self::seaweedfs::{IP, SeaweedFs, ports};
 use crate::write;
 
+mod roles;
 mod seaweedfs;
 
 /// The path of a seed's credentials, below the data directory.
@@ -48,6 +50,8 @@ struct FakeBucket {
     /// Path suffixes that cannot be written.
     refused: Vec<&'static str>,
     written: Vec<WriteRequest>,
+    /// The access key and the session token of the last request.
+    last_signer: Option<(String, Option<String>)>,
 }
 
 /// The store in memory. It has one bucket, `updates`.
@@ -139,6 +143,8 @@ impl FakeBucket {
         if !query.contains_key("X-Amz-Signature") {
             return refusal(StatusCode::FORBIDDEN, "AccessDenied");
         }
+        let key = query.get("X-Amz-Credential").and_then(|scope| scope.split('/').next());
+        self.last_signer = key.map(|key| (key.to_owned(), query.get("X-Amz-Security-Token").cloned()));
         let Some(path) = uri.path().strip_prefix("/updates/").map(str::to_owned) else {
             return refusal(StatusCode::NOT_FOUND, "NoSuchBucket");
         };
@@ -225,6 +231,11 @@ impl FakeObjectStore {
     /// The bytes of a file.
     pub fn file(&self, path: &str) -> Option<Vec<u8>> {
         lock(&self.state).files.get(path).map(|bytes| bytes.to_vec())
+    }
+
+    /// The access key and the session token of the last request.
+    pub fn last_signer(&self) -> Option<(String, Option<String>)> {
+        lock(&self.state).last_signer.clone()
     }
 
     /// The paths of all files.

@@ -1,4 +1,4 @@
-//! Credentials for signing requests to a bucket, from the same sources that the AWS tools use.
+//! Stored credentials for a bucket, from the same places in which the AWS tools look.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -12,23 +12,25 @@ const FILE: &str = ".aws/credentials";
 /// Maximum size of the credentials file, in bytes. Bounds the cost of reading the wrong file.
 const MAX_FILE_BYTES: u64 = 64 * 1024;
 
-const HINT: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
+pub(super) const HINT: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
 
-/// Finds the bucket's credentials. Called anew for each request, because temporary credentials last only an hour and
-/// other programs renew them.
-pub(super) fn find(data_dir: &Path) -> Result<Credentials, String> {
+/// Finds the bucket's credentials in the environment or a file; `None` if nothing names any. Called anew for each
+/// request, because temporary credentials last only an hour and other programs renew them.
+pub(super) fn find(data_dir: &Path) -> Result<Option<Credentials>, String> {
     if let Some(found) = Credentials::from_env() {
-        return Ok(found);
+        return Ok(Some(found));
     }
     let named = env::var_os("AWS_SHARED_CREDENTIALS_FILE").filter(|path| !path.is_empty()).map(PathBuf::from);
+    let profile = env::var("AWS_PROFILE").ok().filter(|name| !name.is_empty());
     let in_data_dir = Some(data_dir.join(FILE)).filter(|path| path.exists());
-    let path = named.or(in_data_dir).or_else(|| Some(env::home_dir()?.join(FILE)));
-    let path = path.ok_or_else(|| format!("there are no credentials for it: {HINT}"))?;
+    // A file that cannot be read is an error, because a role may have other rights than the operator has chosen.
+    let in_home = || Some(env::home_dir()?.join(FILE)).filter(|path| profile.is_some() || path.exists());
+    let Some(path) = named.or(in_data_dir).or_else(in_home) else { return Ok(None) };
     let text = bounded::read_text(&path, MAX_FILE_BYTES)
         .map_err(|error| format!("there are no credentials for it ({}: {error}): {HINT}", path.display()))?;
-    let profile = env::var("AWS_PROFILE").ok().filter(|name| !name.is_empty());
     let profile = profile.as_deref().unwrap_or("default");
     parse(&text, profile)
+        .map(Some)
         .ok_or_else(|| format!("{} has no credentials below [{profile}]: correct it, or {HINT}", path.display()))
 }
 
