@@ -10,6 +10,7 @@
 pub mod channels;
 pub mod client;
 pub(crate) mod error;
+pub mod failover;
 pub mod fleet;
 pub mod gc;
 pub mod members;

@@ -24,6 +24,7 @@ use crate::engine::publish::draft::is_online;
 use crate::platform::{self, local};
 use crate::publisher::keys::{KeyEntry, KeyStore};
 use crate::runtime::api::{trust, views};
+use crate::runtime::failover::has_key;
 use crate::runtime::publishing::ceremony::missing_key_warnings;
 use crate::runtime::startup::inspect;
 use crate::runtime::startup::open::wall_clock;
@@ -120,7 +121,7 @@ impl FindingList {
 
 type CheckFn = fn(&NodeFacts<'_>, &mut FindingList);
 
-const CHECKS: [(&str, CheckFn); 26] = [
+const CHECKS: [(&str, CheckFn); 27] = [
     ("config", configuration),
     ("limits", machine::check_limits),
     ("units", machine::check_units),
@@ -129,6 +130,7 @@ const CHECKS: [(&str, CheckFn); 26] = [
     ("updates", machine::check_updates),
     ("control", control_socket),
     ("second_seed", second_seed),
+    ("failover", failover),
     ("membership", membership),
     ("map_port", machine::map_port),
     ("reachability", machine::check_reachability),
@@ -157,9 +159,11 @@ pub(crate) fn examine(data_dir: &Path) -> DoctorView {
         Err(error) => (None, Some(error.to_string())),
     };
     let is_copy = found.as_ref().is_some_and(|found| found.is_copy);
-    let view = found.map(|found| found.view);
     let listed = keys.list().unwrap_or_default();
     let (now, liveness) = (wall_clock(), liveness(data_dir));
+    // The metadata of a former leader is outdated, and a failover replaces it.
+    let is_standby = matches!(&liveness, NodeLiveness::Running(status) if status.is_standby());
+    let view = found.map(|found| found.view).filter(|_| !is_standby);
     let facts = NodeFacts { data_dir, now, liveness, keys, listed, view, unreadable, is_copy };
     let mut findings = FindingList::default();
     for (name, check) in CHECKS {
@@ -194,7 +198,7 @@ impl NodeFacts<'_> {
     }
 
     fn is_seed(&self) -> bool {
-        let role = self.status().map(|status| status.role);
+        let role = self.status().map(|status| status.role).or_else(|| has_key(self.data_dir).then_some(NodeRole::Seed));
         role.unwrap_or_else(|| inspect::role_of(self.view.as_deref(), &self.keys)) == NodeRole::Seed
     }
 
@@ -234,6 +238,21 @@ fn second_seed(facts: &NodeFacts<'_>, found: &mut FindingList) {
     }
 }
 
+/// Checks the bucket of a seed, and the other seeds that share it.
+fn failover(facts: &NodeFacts<'_>, found: &mut FindingList) {
+    let Some(view) = facts.status().and_then(|status| status.failover.as_ref()) else { return };
+    match &view.bucket_error {
+        Some(error) => found.problem(format!("this {} cannot use its bucket: {error}", view.role), ""),
+        None => found.ok(format!("this seed is the {}, and reaches {}", view.role, view.bucket)),
+    }
+    for seed in view.others.iter().filter(|seed| !seed.silent) {
+        found.ok(format!("the {} {} was last heard at {}", view.role.other(), seed.name, seed.heard_at));
+    }
+    for text in view.silences() {
+        found.problem(text, "docs/how-to/replace-a-seed.md says how to fail over, and how to retire a standby");
+    }
+}
+
 /// Checks that a seed admits the running node.
 fn membership(facts: &NodeFacts<'_>, found: &mut FindingList) {
     if let Some(refusal) = facts.status().and_then(|status| status.refused) {
@@ -249,6 +268,10 @@ fn repository(facts: &NodeFacts<'_>, found: &mut FindingList) {
         ),
         (Some(_), _) => found.ok("the signed metadata on disk verifies"),
         (None, Some(reason)) => found.problem(reason, "restore the directory from a backup, or join again"),
+        (None, None) if facts.status().is_some_and(StatusView::is_standby) => {}
+        (None, None) if has_key(facts.data_dir) => {
+            found.problem("this standby does not run, so it cannot take over", "start the seed");
+        }
         (None, None) if has_joined(facts.data_dir) => found.problem(
             "this node has joined a repository, and has not reached a peer of it yet",
             "`updraft status` at the running node shows which addresses were tried",

@@ -20,10 +20,12 @@
 use serde::{Deserialize, Serialize};
 
 pub use self::election::{DirectoryState, DirectoryUpdate, ElectionStep, LeaderElection, LeaseClaim, TakeoverPolicy};
+pub use self::heartbeats::{HeartbeatMonitor, SILENCE_TIMEOUT_MS, SeedHeartbeat, SilenceAction, WatchedSeed};
 pub use self::lease::{BucketFailure, BucketLease, LeaseError, LeaseStep};
 use crate::io::Now;
 
 mod election;
+mod heartbeats;
 mod lease;
 
 /// Minimum time without a heartbeat after which a standby may take over, so that a restart of the leader does not cause

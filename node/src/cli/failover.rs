@@ -1,14 +1,16 @@
-//! Manual failover: `--take-over` of `seed` and `setup seed` makes this seed the leader.
+//! Manual failover: `--take-over` of `seed` and `setup seed` makes this seed the leader. `status` shows who is.
 
 use std::path::PathBuf;
 
 use clap::Args;
 use zeroize::Zeroizing;
 
+use super::output::{Painter, Style, printable};
 use super::{CommandError, Output};
 use crate::common::bounded;
 use crate::config::bucket::{BucketAddress, BucketOrOff};
 use crate::config::{ConfigLayer, NodeConfig};
+use crate::control::failover::FailoverView;
 use crate::runtime::StartError;
 use crate::runtime::failover::{import_key, take_over};
 
@@ -61,4 +63,20 @@ impl FailoverArgs {
         }
         Ok(())
     }
+}
+
+/// Returns the lines of `status` about the bucket and the other seeds, each with its heading.
+pub(super) fn status_lines(view: &FailoverView, painter: Painter) -> Vec<(String, String)> {
+    // An error names the bucket.
+    let error = view.bucket_error.as_deref().map(|error| painter.paint(Style::Bad, &printable(error)));
+    let state = error.unwrap_or_else(|| format!("{} works", printable(&view.bucket)));
+    let mut lines = vec![("bucket".to_owned(), format!("{state}; last backup at {}", view.backup_at))];
+    for seed in &view.others {
+        let heard = if seed.silent { painter.paint(Style::Bad, "silent since") } else { "last heard at".to_owned() };
+        lines.push((view.role.other().to_string(), format!("{}, {heard} {}", printable(&seed.name), seed.heard_at)));
+    }
+    if view.others.is_empty() {
+        lines.push((view.role.other().to_string(), "none".to_owned()));
+    }
+    lines
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use tokio::runtime::Runtime;
+use tokio_util::sync::CancellationToken;
 
 use super::release_spec::FetchSpec;
 use super::reload::ConfigReloader;
@@ -17,7 +18,7 @@ use crate::control::messages::{ApiRequest, ErrorCode};
 use crate::control::results::FetchView;
 use crate::platform::signals::StopSignals;
 use crate::platform::{descriptors, service};
-use crate::runtime::failover::{FailoverError, stand_by};
+use crate::runtime::failover::{FailoverError, serve_standby, stand_by};
 use crate::runtime::{RunningNode, StartError, start};
 use crate::swarm;
 
@@ -92,11 +93,19 @@ pub(super) async fn launch_or_stand_by(
             "{leader}; this seed is on standby and signs nothing. To fail over to it: {command} --take-over '{}'",
             leader.address
         ));
-        service::notify_ready();
-        tokio::select! {
-            promoted = stand_by(config) => promoted.map_err(StartError::from)?,
-            () = signals.recv() => return Ok(None),
-        }
+        let stop = CancellationToken::new();
+        let waiting = async {
+            let _stop_serving = stop.clone().drop_guard();
+            service::notify_ready();
+            tokio::select! {
+                promoted = stand_by(config) => Some(promoted),
+                () = signals.recv() => None,
+            }
+        };
+        // The first future binds the control socket before the second one reports readiness.
+        let ((), promoted) = tokio::join!(biased; Box::pin(serve_standby(config, &leader, &stop)), waiting);
+        let Some(promoted) = promoted else { return Ok(None) };
+        promoted.map_err(StartError::from)?;
         output.note(format_args!("failover: the leader {} timed out, so this seed takes over", leader.leader.name));
     }
 }

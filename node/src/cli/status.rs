@@ -7,7 +7,7 @@ use updraft_protocol::units::{bytes, duration, percent, rate};
 
 use super::output::{Painter, Style, printable};
 use super::table::{Cell, Table};
-use super::{CommandError, ExitCode, GlobalArgs, Output, api, gc};
+use super::{CommandError, ExitCode, GlobalArgs, Output, api, failover, gc};
 use crate::control::messages::ApiRequest;
 use crate::control::traffic::{ArtifactView, LimitsView, TrafficView, format_copies};
 use crate::control::views::{
@@ -40,6 +40,12 @@ fn render(view: &StatusView, painter: Painter) -> String {
     let mut fact = |name: &str, value: &str| {
         let _ = writeln!(text, "{}  {value}", painter.paint(Style::Bold, &format!("{name:<10}")));
     };
+    let failover = view.failover.iter().flat_map(|view| failover::status_lines(view, painter));
+    if view.is_standby() {
+        fact("seed", &format!("on standby  updraft {}, up {}", printable(&view.version), duration(view.uptime_ms)));
+        failover.for_each(|(name, value)| fact(&name, &value));
+        return text;
+    }
     fact(
         &view.role.to_string(),
         &format!("{}  updraft {}, up {}", printable(&view.peer_id), printable(&view.version), duration(view.uptime_ms)),
@@ -53,6 +59,7 @@ fn render(view: &StatusView, painter: Painter) -> String {
     if let Some(text) = &view.second_seed {
         fact("alarm", &painter.paint(Style::Bad, &printable(text)));
     }
+    failover.for_each(|(name, value)| fact(&name, &value));
     fact("peers", &peers(view.connected_peers, painter));
     if let Some(reachable) = reachable(&view.reachability, painter) {
         fact("reachable", &reachable);

@@ -77,7 +77,8 @@ pub enum BindError {
 pub(crate) struct ApiServer(ControlListener);
 
 impl ApiServer {
-    /// Binds `<data_dir>/control.sock`. The caller holds the data directory's lock.
+    /// Binds `<data_dir>/control.sock`. The caller holds the data directory's lock, or is a standby that has just
+    /// released it.
     ///
     /// Must be called within a tokio runtime.
     pub(crate) fn bind(data_dir: &Path) -> Result<Self, BindError> {

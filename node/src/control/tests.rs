@@ -73,6 +73,7 @@ fn responses_are_documented_as_they_are() {
     sample_status();
     shown::<Vec<GateView>>("GET /v1/status", 1);
     sample_equivocation();
+    shown::<super::failover::FailoverView>("GET /v1/status", 3);
     shown::<PeersView>("GET /v1/peers", 0);
     shown::<ReleasesView>("GET /v1/releases", 0);
     shown::<ChannelsView>("GET /v1/channels", 0);

@@ -16,6 +16,7 @@ use updraft_protocol::peer::PeerId;
 use updraft_protocol::rollout::legacy::LabelStage;
 use updraft_protocol::time::UtcTime;
 
+use super::failover::FailoverView;
 use super::gc::DiskView;
 use super::traffic::{ArtifactView, LifetimeView, LimitsView, TrafficView};
 use crate::config::NodeRole;
@@ -81,7 +82,7 @@ pub struct StatusView {
     /// Problems that an operator should solve, in sentences.
     pub warnings: Vec<String>,
     pub clock: Option<ClockView>,
-    /// Whether the seed can sign metadata. `None` on a peer.
+    /// Whether the seed can sign metadata. `None` on a peer or a standby.
     pub signing: Option<SigningView>,
     pub limits: LimitsView,
     /// Disk usage. `None` shortly after the start.
@@ -90,10 +91,12 @@ pub struct StatusView {
     /// traffic.
     pub artifacts: Vec<ArtifactView>,
     pub web_seeds: Vec<WebSeedView>,
+    /// The bucket, and the other seeds that share it. `None` on a peer, and on a seed without a bucket.
+    pub failover: Option<FailoverView>,
 }
 
 /// The node's reachability for other peers (NAT traversal).
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ReachabilityView {
     #[serde(deserialize_with = "if_known")]
     pub state: Reachability,

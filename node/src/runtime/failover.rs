@@ -18,13 +18,16 @@ use futures::{StreamExt as _, stream};
 use tokio::sync::{Mutex, Notify, mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
+use updraft_protocol::digest::Digest;
 
 use self::backup::{BackupArchive, BackupKey, LeaderInfo, SeedBackup, versions};
-pub(super) use self::backup::{has_key, remove_key};
+pub(super) use self::backup::remove_key;
+pub(crate) use self::backup::{has_key, is_saved_key};
 pub(super) use self::election::open;
 use self::election::{POSITION_KEY, signed_set};
 pub(crate) use self::election::{import_key, stand_by, take_over};
 use self::publication::BucketUpload;
+pub(crate) use self::standby::serve_standby;
 use super::api::calls::{CallHandler, failure};
 use super::event_loop::EventLoop;
 use super::publishing::signing::SignError;
@@ -34,7 +37,9 @@ use crate::common::tasks::blocking;
 use crate::config::bucket::BucketAddress;
 use crate::control::messages::{ErrorBody, ProgressPhase, RequestProgress};
 use crate::control::reply::ReplySender;
-use crate::engine::failover::{BackupStamp, BucketFailure, BucketLease, LeaseError, LeaseStep, StoredBackup};
+use crate::engine::failover::{
+    BackupStamp, BucketFailure, BucketLease, HeartbeatMonitor, LeaseError, LeaseStep, StoredBackup,
+};
 use crate::engine::io::{Input, LeaseStatus, Now};
 use crate::mirror::bucket::{Bucket, BucketError};
 use crate::mirror::{self, MirrorFilter, MirrorTarget as _};
@@ -44,6 +49,7 @@ mod backup;
 mod election;
 mod publication;
 mod refill;
+mod standby;
 #[cfg(test)]
 mod tests;
 
@@ -107,6 +113,7 @@ impl From<BucketError> for BucketFailure {
 pub struct OtherLeader {
     pub leader: LeaderInfo,
     pub address: BucketAddress,
+    pub repository: Digest,
 }
 
 impl fmt::Display for OtherLeader {
@@ -180,6 +187,7 @@ pub(super) struct LeaderLease {
     predecessor: Option<LeaderInfo>,
     /// The other seed whose backup was read last.
     last_writer: std::sync::Mutex<Option<LeaderInfo>>,
+    standbys: std::sync::Mutex<HeartbeatMonitor>,
     lost: CancellationToken,
     stop: CancellationToken,
     /// Cancelled after the final backup of a stopping node.
@@ -196,7 +204,7 @@ impl LeaderLease {
         predecessor: Option<LeaderInfo>,
         stop: CancellationToken,
     ) -> Self {
-        let (changed, sync_lock, is_synced, last_writer, lost, closed) = Default::default();
+        let (changed, sync_lock, is_synced, last_writer, standbys, lost, closed) = Default::default();
         let (status, state) = (watch::Sender::new(state.status()), state.into());
         Self {
             state,
@@ -210,6 +218,7 @@ impl LeaderLease {
             is_synced,
             predecessor,
             last_writer,
+            standbys,
             lost,
             stop,
             closed,
@@ -253,7 +262,8 @@ impl LeaderLease {
         match (result, lock(&self.last_writer).clone()) {
             (Some(Ok(())), _) => Ok(()),
             (Some(Err(LeaseError::Lost)), Some(leader)) => {
-                Err(FailoverError::NotLeader(Box::new(OtherLeader { leader, address: self.address.clone() })))
+                let (address, repository) = (self.address.clone(), self.writer.storage.repository);
+                Err(FailoverError::NotLeader(Box::new(OtherLeader { leader, address, repository })))
             }
             (Some(Err(error)), _) => Err(FailoverError::Failed(error.to_string())),
             (None, _) => Err(FailoverError::Failed("the node is stopping".to_owned())),
@@ -401,10 +411,11 @@ impl LeaderLease {
         }
     }
 
-    /// Keeps the archives and the repository in the bucket up to date, until the node stops or another seed has taken
-    /// over.
+    /// Keeps the archives and the repository in the bucket up to date, and watches the standbys, until the node stops
+    /// or another seed has taken over.
     pub(super) async fn run(self: Arc<Self>, event_loop: EventLoop) {
-        let work = async { tokio::join!(self.archive_loop(), self.sync_loop(), self.refill(&event_loop)) };
+        let watching = self.watch_standbys(&event_loop);
+        let work = async { tokio::join!(self.archive_loop(), self.sync_loop(), self.refill(&event_loop), watching) };
         tokio::select! {
             _ = work => {}
             () = self.stop.cancelled() => {}

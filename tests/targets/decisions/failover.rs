@@ -5,6 +5,7 @@ use updraft_engine::io::LeaseStatus;
 use updraft_simulation::seed_group::{BucketLink, SeedData, SeedGroup, SeedOutput};
 
 mod brakes;
+mod heartbeats;
 mod model;
 mod restored;
 

@@ -6,10 +6,12 @@ use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use updraft_test_support::object_store::{IP, SeaweedFs, give_credentials, ports};
+use updraft::control::failover::FailoverRole;
+use updraft::control::views::StatusView;
+use updraft_test_support::object_store::{FakeObjectStore, FakeRoleService, IP, SeaweedFs, give_credentials, ports};
 use updraft_tests::cluster::has_installed;
 use updraft_tests::noise;
-use updraft_tests::process::{NodeProcess, installing_peer, plain, write};
+use updraft_tests::process::{NodeProcess, installing_peer, plain, until, write};
 
 use super::clients::clients;
 use crate::PROGRAM;
@@ -86,6 +88,51 @@ fn machines_install_from_the_bucket_and_from_a_copy_in_it_while_there_is_no_seed
         machine.until("the release", |status| has_installed(status, "1.0.0"));
         assert_eq!(fs::read(directory.join("current/1.0.0.bin")).expect("installed"), noise("1.0.0", 100_000));
     }
+}
+
+#[test]
+fn a_seed_without_stored_keys_signs_its_requests_with_those_of_its_instance_role() {
+    let (scratch, runtime) =
+        (tempfile::tempdir().expect("a directory"), tokio::runtime::Runtime::new().expect("threads"));
+    let (store, roles) = runtime.block_on(async { (FakeObjectStore::start().await, FakeRoleService::start().await) });
+    PROGRAM.run(scratch.path(), ["init", "--product", "app"]).succeeded();
+    let arguments = ["seed", "--http", "off", "--bucket", &store.bucket()];
+    let mut seed = NodeProcess::new(PROGRAM, scratch.path(), "/ip4/127.0.0.1/tcp/0", arguments);
+    // No proxy may see the credentials.
+    seed.environment =
+        vec![("AWS_EC2_METADATA_SERVICE_ENDPOINT", roles.url()), ("HTTP_PROXY", "http://127.0.0.1:1".into())];
+    seed.restart();
+    let (key, token) = store.last_signer().expect("it has written its backup");
+    assert_eq!((key.starts_with("key-"), token.as_deref()), (true, Some("c+d=")));
+}
+
+#[test]
+fn the_leader_and_its_standby_see_each_other_until_the_standby_is_the_leader() {
+    let Some(site) = BucketFixture::open(&[]) else { return };
+    let (bucket, two) = (site.store.bucket(), site.directory("two"));
+    let mut leader = site.seed("one", &["--bucket", &bucket, "--name", "one"]);
+    give_credentials(&two);
+    fs::copy(site.directory("one").join("bucket.key"), two.join("bucket.key")).expect("the first start makes it");
+    let mut standby = PROGRAM.spawn(&two, ["seed", "--http", "off", "--bucket", &bucket, "--name", "two"]);
+    let seen = |status: &StatusView| {
+        let view = status.failover.clone().expect("it has a bucket");
+        (view.role, view.bucket_error, view.others.into_iter().map(|seed| (seed.name, seed.silent)).collect::<Vec<_>>())
+    };
+    let status =
+        until("the standby's status", || serde_json::from_str(&PROGRAM.run(&two, ["status", "--json"]).stdout).ok());
+    assert_eq!(seen(&status), (FailoverRole::Standby, None, vec![("one".to_owned(), false)]));
+    PROGRAM.run(&two, ["doctor"]).succeeded();
+    PROGRAM.run(&two, ["ticket"]).failed(1, "standby");
+    leader.until("the standby's heartbeat", |status| seen(status).2 == [("two".to_owned(), false)]);
+
+    assert!(standby.terminate().success());
+    PROGRAM.run(&two, ["status"]).failed(8, "no node answers");
+    assert_eq!(PROGRAM.run(&two, ["doctor"]).code, Some(1));
+    leader.kill();
+    let successor = site.seed("two", &["--take-over", &bucket, "--name", "two"]);
+    site.publish(&successor, "1.0.0");
+    assert_eq!(seen(&successor.status()).0, FailoverRole::Leader);
+    assert_eq!(seen(&successor.status()).2, [], "it is not its own standby");
 }
 
 /// Fails over repeatedly. Each time, the leader is in the middle of a publication, and was killed or still runs.

@@ -1,5 +1,7 @@
 //! Keeping the lease: heartbeats, the commit of signed metadata sets, and fencing.
 
+use updraft_protocol::time::UtcTime;
+
 use super::{BackupPosition, BackupStamp, MIN_TAKEOVER_TIMEOUT_MS, SetVersions, StoredBackup};
 use crate::io::{LeaseStatus, Now};
 
@@ -128,6 +130,16 @@ impl<S: Clone, W> BucketLease<S, W> {
     /// The position of the last backup that was written. The seed saves it in its directory.
     pub fn position(&self) -> Option<BackupPosition> {
         self.written.0.position
+    }
+
+    /// The time of the last backup that was written.
+    pub fn written_at(&self) -> UtcTime {
+        self.written.1.wall
+    }
+
+    /// The interval between two backups.
+    pub fn heartbeat_ms(&self) -> u64 {
+        self.heartbeat_ms
     }
 
     /// Whether this run of the seed wrote a backup.

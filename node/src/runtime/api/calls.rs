@@ -321,6 +321,7 @@ impl Runtime {
             disk: self.disk.view,
             artifacts: traffic::artifacts(&self.engine, self.http_backend.throttle()),
             web_seeds: self.engine.web_seeds(now),
+            failover: self.event_loop.lease.as_ref().map(|lease| lease.view()),
         }
     }
 
@@ -331,8 +332,10 @@ impl Runtime {
         warnings.extend(self.write_error.get().or_else(|| self.installs.write_error()));
         warnings.extend(self.installs.gc_errors());
         warnings.extend(self.notifier.errors());
-        let bucket_error = self.event_loop.lease.as_ref().and_then(|lease| lease.last_error());
-        warnings.extend(bucket_error.filter(|error| !warnings.iter().any(|warning| warning.contains(error))));
+        if let Some(failover) = self.event_loop.lease.as_ref().map(|lease| lease.view()) {
+            let is_new = |error: &String| !warnings.iter().any(|warning| warning.contains(error));
+            warnings.extend(failover.bucket_error.clone().filter(is_new).into_iter().chain(failover.silences()));
+        }
         warnings.extend(self.engine.subscriptions().iter().filter_map(Subscription::left_behind));
         if self.config.role == NodeRole::Seed {
             warnings.extend(self.pause_warnings());

@@ -293,7 +293,7 @@ pub(super) fn no_randomness(error: getrandom::Error) -> FailoverError {
 }
 
 /// Whether `data_dir` has a backup key, which shows that its seed has shared a bucket.
-pub(in crate::runtime) fn has_key(data_dir: &Path) -> bool {
+pub(crate) fn has_key(data_dir: &Path) -> bool {
     data_dir.join(KEY_FILE).exists()
 }
 
@@ -301,6 +301,12 @@ pub(in crate::runtime) fn has_key(data_dir: &Path) -> bool {
 pub(in crate::runtime) fn remove_key(data_dir: &Path) -> Result<bool, FailoverError> {
     let path = data_dir.join(KEY_FILE);
     atomic::remove(&path).map_err(|error| failed(&path, &error))
+}
+
+/// Whether `data_dir` has the backup key with this text.
+pub(crate) fn is_saved_key(data_dir: &Path, text: &str) -> bool {
+    let saved = bounded::read_text(&data_dir.join(KEY_FILE), MAX_FILE_BYTES).map(Zeroizing::new);
+    saved.is_ok_and(|saved| saved.trim() == text.trim())
 }
 
 /// Saves the backup key that came from another seed.

@@ -112,7 +112,12 @@ pub(crate) async fn stand_by(config: &NodeConfig) -> Result<(), FailoverError> {
     Box::pin(acquire(config, TakeoverPolicy::Standby { timeout_ms }, &CancellationToken::new())).await.map(drop)
 }
 
-fn takeover_timeout_ms(config: &NodeConfig) -> Option<u64> {
+/// The name by which the other seeds know this one.
+pub(super) fn seed_name(config: &NodeConfig) -> String {
+    config.settings.name.as_ref().map_or_else(|| "without a name".to_owned(), ToString::to_string)
+}
+
+pub(super) fn takeover_timeout_ms(config: &NodeConfig) -> Option<u64> {
     config.take_over_after.map(|timeout| u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX))
 }
 
@@ -202,7 +207,8 @@ impl SeedCandidate {
             ElectionStep::ReadAt(at_ms) => sleep(self.clock.until(at_ms)).await,
             ElectionStep::Claim(claim) => return self.claim(claim, is_first, stop).await,
             ElectionStep::Yield((backup, _)) => {
-                let other = OtherLeader { leader: backup.holder.clone(), address: self.address.clone() };
+                let (leader, address) = (backup.holder.clone(), self.address.clone());
+                let other = OtherLeader { leader, address, repository: backup.repository };
                 return Err(FailoverError::NotLeader(Box::new(other)));
             }
             ElectionStep::NoRepository => return Err(OpenError::NoRepository(self.config.data_dir.clone()).into()),
@@ -249,7 +255,7 @@ impl SeedCandidate {
             let storage = update_directory(&config, storage, &update, &key)?;
             let predecessor = save_claim(&storage, &address, &saved, is_start)?;
             let signed = Arc::new(signed_set(&storage)?);
-            let name = config.settings.name.as_ref().map_or_else(|| "without a name".to_owned(), ToString::to_string);
+            let name = seed_name(&config);
             let writer = BackupWriter { storage, key, data_dir: config.data_dir, name, archive: Arc::default() };
             Ok::<_, FailoverError>((writer, signed, predecessor))
         })
