@@ -1,4 +1,7 @@
 //! `updraft setup`: configures this machine, and starts the service of the package.
+//!
+//! The command is idempotent, so that configuration tools can run it again and again: if the machine is as the flags
+//! say, it writes nothing and restarts nothing.
 
 use std::io;
 use std::path::Path;
@@ -6,6 +9,7 @@ use std::path::Path;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::json;
+use toml::de::DeTable;
 use updraft_protocol::ticket::Ticket;
 
 use super::config::render_toml;
@@ -22,9 +26,12 @@ use crate::config::{
 };
 use crate::control::views::Schema;
 use crate::platform::owner::find_unsafe_dir;
-use crate::platform::{access, service};
+use crate::platform::{access, local, service};
+use crate::runtime::failover::is_saved_key;
 use crate::runtime::startup::inspect;
 use crate::runtime::startup::open::OpenError;
+
+mod enrolment;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SetupCommand {
@@ -53,6 +60,9 @@ pub(crate) struct SetupPeerArgs {
     /// service
     #[arg(long)]
     pub assigned: bool,
+    /// Do not wait until the seed has admitted this machine, as for an image that is built offline
+    #[arg(long)]
+    pub no_wait: bool,
     /// Flags for the settings of any node.
     #[command(flatten)]
     pub node: ConfigLayer,
@@ -63,6 +73,8 @@ pub(crate) struct SetupPeerArgs {
 struct SetupView {
     schema: Schema,
     unit: &'static str,
+    /// Whether the service was started or restarted. False if the machine was already as the flags say.
+    changed: bool,
     /// The repository, if this command created it.
     created: Option<InitView>,
 }
@@ -82,6 +94,9 @@ pub(crate) fn run(command: SetupCommand, global: &GlobalArgs, output: &mut Outpu
             let flags = ConfigLayer { role: Some(NodeRole::Seed), ..global.settings(args.node)? };
             let (flags, key) = (args.take_over.settings(flags), args.take_over.key()?);
             let (mut config, mut text) = check(flags.clone(), unit, has_run, output)?;
+            let data_dir = &config.config.data_dir;
+            let key = key.filter(|key| !access::as_owner(data_dir, || is_saved_key(data_dir, key)));
+            let is_failover = key.is_some() || args.take_over.take_over.is_some();
             if args.take_over.is_set() {
                 let node_config = &config.config;
                 access::as_owner(&node_config.data_dir, || block_on(args.take_over.run(key, node_config, output)))?;
@@ -96,9 +111,9 @@ pub(crate) fn run(command: SetupCommand, global: &GlobalArgs, output: &mut Outpu
             } else if !args.init.products.is_empty() || args.init.guests {
                 output.warn("there is a repository already, so --product and --guests have no effect");
             }
-            start_service(&config, &text, unit)?;
+            let changed = start_service(&config, &text, unit, is_failover || created.is_some())?;
             let next = "The seed runs. Next: updraft ticket, and updraft publish PATH --product P --version V\n";
-            (SetupView { schema: Schema, unit, created }, next)
+            (SetupView { schema: Schema, unit, changed, created }, next)
         }
         SetupCommand::Peer(args) => {
             let args = *args;
@@ -117,18 +132,22 @@ pub(crate) fn run(command: SetupCommand, global: &GlobalArgs, output: &mut Outpu
             if inspect::role(&config.config.data_dir) == NodeRole::Seed {
                 return Err(OpenError::IsASeed(config.config.data_dir).into());
             }
-            start_service(&config, &text, unit)?;
+            let changed = start_service(&config, &text, unit, false)?;
             if reports_by_default {
                 output.note(
                     "if a release fails, this machine sends its last lines of output to the seed; \
                      `report_output = false` in updraft.toml keeps them here",
                 );
             }
-            let view = SetupView { schema: Schema, unit, created: None };
+            if !args.no_wait {
+                enrolment::wait(&config.config.data_dir, output)?;
+            }
+            let view = SetupView { schema: Schema, unit, changed, created: None };
             (view, "The peer runs. `updraft status` shows what it does.\n")
         }
     };
-    output.print(&view, |_, _| next.to_owned())?;
+    output
+        .print(&view, |view, _| if view.changed { next.to_owned() } else { format!("Nothing has changed. {next}") })?;
     Ok(ExitCode::Ok)
 }
 
@@ -167,9 +186,9 @@ fn load(flags: ConfigLayer, has_run: bool) -> Result<EffectiveConfig, CommandErr
 
 /// Creates the install directories that the command line names, and gives them to the node's user. Skips those that
 /// only the configuration file names: that user owns the file, and must not choose which directories root gives away.
-/// An existing directory keeps its owner.
-fn prepare_directories(config: &EffectiveConfig) -> Result<(), CommandError> {
-    let data_dir = &config.config.data_dir;
+/// An existing directory keeps its owner. Returns whether a directory was created.
+fn prepare_directories(config: &EffectiveConfig) -> Result<bool, CommandError> {
+    let (data_dir, mut has_created) = (&config.config.data_dir, false);
     let is_named = |key: &str| config.values.iter().any(|row| row.key == key && row.source == SettingSource::Flag);
     let own = config.config.subscriptions.iter().filter_map(|one| one.directory.as_deref());
     let own = own.map(|directory| (directory, is_named("subscriptions")));
@@ -177,7 +196,7 @@ fn prepare_directories(config: &EffectiveConfig) -> Result<(), CommandError> {
     for (directory, is_named) in own.chain(assigned) {
         if is_named && !directory.exists() {
             // The check below reports why the directory could not be created.
-            let _ = create_directory(directory, data_dir);
+            has_created |= create_directory(directory, data_dir).is_ok();
         }
         access::as_owner(data_dir, || access::may_write(directory)).map_err(|reason| {
             let user = access::other_owner(data_dir).unwrap_or_else(|| "root".to_owned());
@@ -185,7 +204,7 @@ fn prepare_directories(config: &EffectiveConfig) -> Result<(), CommandError> {
                 .with_hint(format!("if that is the right directory: install -d -o {user} {}", shell_quote(directory)))
         })?;
     }
-    Ok(())
+    Ok(has_created)
 }
 
 /// Creates a directory for the node's user, with that user's rights. Falls back to root's rights only if no other user
@@ -198,18 +217,35 @@ fn create_directory(directory: &Path, data_dir: &Path) -> io::Result<()> {
     access::give_to_owner(directory, data_dir)
 }
 
-fn start_service(config: &EffectiveConfig, text: &str, unit: &str) -> Result<(), CommandError> {
-    prepare_directories(config)?;
+/// Writes the configuration file and restarts the service, unless it runs with this `text` already and nothing else
+/// `has_changed`. Returns whether it did.
+fn start_service(config: &EffectiveConfig, text: &str, unit: &str, has_changed: bool) -> Result<bool, CommandError> {
+    let has_changed = prepare_directories(config)? || has_changed;
     let data_dir = &config.config.data_dir;
+    if !has_changed && service::is_enabled_and_active(unit) && access::as_owner(data_dir, || is_loaded(data_dir, text))
+    {
+        return Ok(false);
+    }
     let file = data_dir.join(CONFIG_NAME);
     let written = service::make_data_dir(data_dir)
         .and_then(|()| access::as_owner(data_dir, || atomic::write(&file, text.as_bytes(), 0o600)));
     written.map_err(|error| CommandError::cannot_write(&file, &error))?;
-    service::enable(unit, &file).map_err(|hint| CommandError::error(format!("{unit} did not start")).with_hint(hint))
+    service::enable(unit, &file)
+        .map_err(|hint| CommandError::error(format!("{unit} did not start")).with_hint(hint))?;
+    Ok(true)
 }
 
-/// Returns the text of the configuration file with the flags added. Flags change no existing value except the ticket,
-/// because a machine may need a new one.
+/// Whether the configuration file has this `text`, and was not edited after the node started. The node creates its
+/// control socket at the start.
+fn is_loaded(data_dir: &Path, text: &str) -> bool {
+    let (file, modified) = (data_dir.join(CONFIG_NAME), |path: &Path| path.metadata().ok()?.modified().ok());
+    let is_older =
+        modified(&file).zip(modified(&local::socket_path(data_dir))).is_some_and(|(file, start)| file <= start);
+    is_older && std::fs::read_to_string(&file).is_ok_and(|old| old == text)
+}
+
+/// Returns the text of the configuration file with the flags added. Flags change no existing value except the ticket
+/// and the labels, because a machine may need new ones.
 fn merged_text(config: &EffectiveConfig) -> Result<String, CommandError> {
     let data_dir = Some(config.config.data_dir.clone());
     let file =
@@ -229,6 +265,11 @@ fn merged_text(config: &EffectiveConfig) -> Result<String, CommandError> {
             _ if own.source == SettingSource::Default => added.push(flag.clone()),
             _ if own.value == flag.value => {}
             ("subscriptions", ..) => added.extend(new_subscriptions(&config.config, &file.config)),
+            ("labels", ..) => {
+                old = without_labels(&old);
+                added.push(flag.clone());
+            }
+            ("ticket", Some(before), Some(new)) if is_reprint(before, new) => {}
             ("ticket", Some(before), Some(new)) if is_same_repository(before, new) && old.contains(before) => {
                 old = old.replace(before, new);
             }
@@ -259,6 +300,29 @@ fn new_subscriptions(flags: &NodeConfig, file: &NodeConfig) -> Option<SettingVie
     (!new.is_empty()).then(|| SettingView { key: "subscriptions", value: json!(new), source: SettingSource::Flag })
 }
 
+/// Removes the lines that set `labels` from a configuration file. TOML has three notations for a table.
+fn without_labels(text: &str) -> String {
+    let (file, mut spans) = (DeTable::parse(text).ok(), Vec::new());
+    if let Some((key, labels)) = file.as_ref().and_then(|file| file.get_ref().get_key_value("labels")) {
+        let values = labels.get_ref().as_table().into_iter().flatten().map(|(_, value)| value.span());
+        spans.extend([key.span(), labels.span()].into_iter().chain(values));
+    }
+    let mut end = 0;
+    let is_kept = |line: &&str| {
+        end += line.len();
+        spans.iter().all(|span| span.end <= end - line.len() || end <= span.start)
+    };
+    text.split_inclusive('\n').filter(is_kept).collect()
+}
+
+/// Whether `new` is an earlier or later text of the ticket `before`, with the same addresses and no newer root. The text
+/// changes whenever the seed signs.
+fn is_reprint(before: &str, new: &str) -> bool {
+    let (Ok(before), Ok(new)) = (before.parse::<Ticket>(), new.parse::<Ticket>()) else { return false };
+    let Ticket { root_version, root_sha256, min_timestamp_version, .. } = before;
+    new.root_version <= root_version && before == Ticket { root_version, root_sha256, min_timestamp_version, ..new }
+}
+
 /// Whether two tickets belong to the same repository. A node cannot change to another repository.
 fn is_same_repository(before: &str, new: &str) -> bool {
     let repository = |text: &str| text.parse::<Ticket>().map(|ticket| ticket.repository);
@@ -266,138 +330,4 @@ fn is_same_repository(before: &str, new: &str) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
-    use updraft_protocol::digest::Digest;
-
-    use super::*;
-    use crate::config::text::{ListenAddress, RateLimit, SocketOrOff, TicketText};
-
-    /// The file of a peer after `updraft setup` with these flags.
-    fn set_up(data_dir: &Path, flags: ConfigLayer) -> Result<String, CommandError> {
-        let data_dir = Some(data_dir.to_owned());
-        merged_text(&config::load(ConfigLayer { data_dir, role: Some(NodeRole::Peer), ..flags }).expect("valid"))
-    }
-
-    #[test]
-    fn the_flags_are_written_to_the_file() {
-        let flags = ConfigLayer {
-            data_dir: Some("/nonexistent/updraft".into()),
-            role: Some(NodeRole::Peer),
-            listen: Some(vec![ListenAddress("/ip4/127.0.0.1/tcp/1".to_owned())]),
-            upload_limit: Some(RateLimit(Some(5 << 20))),
-            labels: Some([("site".parse().expect("a key"), "berlin".parse().expect("a value"))].into()),
-            assigned: Some(AssignedTemplate::packaged()),
-            subscriptions: Some(vec![
-                SubscriptionConfig::parse_install("editor=/opt/a \"b\"").expect("valid"),
-                SubscriptionConfig::parse_mirror("kiosk:beta").expect("valid"),
-            ]),
-            ..ConfigLayer::default()
-        };
-        let config = config::load(flags.clone()).expect("valid");
-        let file = config::file::parse(&merged_text(&config).expect("there is no file")).expect("valid");
-        assert_eq!(ConfigLayer { data_dir: flags.data_dir.clone(), ..file }, flags);
-    }
-
-    #[test]
-    fn a_new_machine_trusts_loopback_only_if_that_is_set() {
-        let scratch = tempfile::tempdir().expect("a directory");
-        let trusts = |file: &str, has_run| {
-            std::fs::write(scratch.path().join(CONFIG_NAME), file).expect("writable");
-            let data_dir = Some(scratch.path().to_owned());
-            let flags = ConfigLayer { data_dir, role: Some(NodeRole::Seed), ..ConfigLayer::default() };
-            let text = merged_text(&load(flags, has_run).expect("valid")).expect("no conflict");
-            EffectiveConfig::from_text(scratch.path(), &text).expect("valid").config.trust_loopback
-        };
-        let behind_proxy = "public_url = \"https://updates.example.org\"\n";
-        assert!(!trusts("", false) && trusts("", true));
-        assert!(!trusts(behind_proxy, true));
-        assert!(trusts(&format!("{behind_proxy}trust_loopback = true\n"), false));
-    }
-
-    #[test]
-    fn flags_add_to_an_existing_file_and_change_nothing_in_it() {
-        let scratch = tempfile::tempdir().expect("a directory");
-        let file = scratch.path().join(CONFIG_NAME);
-        let with = |flags| set_up(scratch.path(), flags);
-        let mirror = |name| SubscriptionConfig::parse_mirror(name).expect("valid");
-        let limit = Some(RateLimit(Some(5 << 20)));
-
-        let old = "# ours\nhttp = \"off\"\n\n[[notify]]\ncommand = [\"logger\"]\n";
-        std::fs::write(&file, old).expect("writable");
-        let flags =
-            ConfigLayer { upload_limit: limit, subscriptions: Some(vec![mirror("editor")]), ..ConfigLayer::default() };
-        let new = with(flags.clone()).expect("nothing changes");
-        let table = |name: &str| format!("\n[[subscriptions]]\nchannel = \"stable\"\nproduct = \"{name}\"\n");
-        assert_eq!(new, format!("role = \"peer\"\nupload_limit = \"5MiB/s\"\n{old}{}", table("editor")));
-        let edited = new + "platforms = \"all\"\n";
-        std::fs::write(&file, &edited).expect("writable");
-        assert_eq!(with(flags).expect("the same again"), edited);
-        let subscriptions = Some(vec![mirror("editor"), mirror("viewer")]);
-        let more = with(ConfigLayer { subscriptions, ..ConfigLayer::default() }).expect("one is new");
-        assert_eq!(more, edited + &table("viewer"));
-
-        let http = Some(SocketOrOff(Some(([127, 0, 0, 1], 8888).into())));
-        let error = with(ConfigLayer { http, ..ConfigLayer::default() }).expect_err("another value");
-        assert!(error.to_string().ends_with("`http`"), "{error}");
-    }
-
-    #[test]
-    fn a_new_ticket_replaces_the_old_one_if_it_is_for_the_same_repository() {
-        let scratch = tempfile::tempdir().expect("a directory");
-        let ticket = |repository: &str, min_timestamp_version| {
-            let ticket = Ticket {
-                repository: Digest::of(repository.as_bytes()),
-                root_version: 1,
-                root_sha256: Digest::of(b"root"),
-                min_timestamp_version,
-                addresses: Vec::new(),
-                web_seeds: Vec::new(),
-                members_key: [7; 32],
-                pass: None,
-            };
-            ticket.to_string()
-        };
-        let with =
-            |ticket| set_up(scratch.path(), ConfigLayer { ticket: Some(TicketText(ticket)), ..ConfigLayer::default() });
-        let text = |ticket: &str| format!("role = \"peer\"\nticket = '{ticket}' # of May\nmdns = true\n");
-        std::fs::write(scratch.path().join(CONFIG_NAME), text(&ticket("ours", 1))).expect("writable");
-        assert_eq!(with(ticket("ours", 2)).expect("a new one"), text(&ticket("ours", 2)));
-        let error = with(ticket("another", 2)).expect_err("another repository");
-        assert!(error.to_string().ends_with("`ticket`"), "{error}");
-        assert!(error.hint().is_some_and(|hint| hint.contains("another repository")), "{error}");
-    }
-
-    #[test]
-    fn root_creates_the_directories_of_its_command_line_and_none_of_the_nodes_file() {
-        use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
-
-        if !access::is_root() {
-            return;
-        }
-        let scratch = tempfile::tempdir().expect("a directory");
-        std::fs::set_permissions(scratch.path(), std::fs::Permissions::from_mode(0o755)).expect("writable");
-        let [data_dir, new, old, chosen] =
-            ["data", "apps/new", "old", "system/node.service.d"].map(|name| scratch.path().join(name));
-        for directory in [&data_dir, &old] {
-            std::fs::create_dir(directory).expect("writable");
-        }
-        chown(&data_dir, Some(54_321), Some(54_321)).expect("root may");
-        let prepared = |subscriptions| {
-            let data_dir = Some(data_dir.clone());
-            let flags = ConfigLayer { data_dir, role: Some(NodeRole::Peer), subscriptions, ..ConfigLayer::default() };
-            prepare_directories(&config::load(flags).expect("valid"))
-        };
-        let named = |directory: &Path| {
-            Some(vec![SubscriptionConfig::parse_install(&format!("app={}", directory.display())).expect("valid")])
-        };
-        prepared(named(&new)).expect("made");
-        assert_eq!(std::fs::metadata(&new).expect("made").uid(), 54_321);
-        let error = prepared(named(&old)).expect_err("it belongs to root");
-        assert_eq!(error.exit_code(), ExitCode::Error);
-        assert_eq!(std::fs::metadata(&old).expect("there").uid(), 0, "it stays as it is");
-        let file = format!("[[subscriptions]]\nproduct = \"app\"\ndirectory = \"{}\"\n", chosen.display());
-        std::fs::write(data_dir.join(CONFIG_NAME), file).expect("writable");
-        prepared(None).expect_err("the node's user chose it");
-        assert!(!chosen.exists());
-    }
-}
+mod tests;

@@ -59,9 +59,9 @@ text_values! {
     pub(crate) ZoneName(String): parse_zone, String::from;
 }
 
-/// Parses the comma-separated labels of a flag.
+/// Parses the comma-separated labels of a flag. An empty text means no labels.
 pub(super) fn parse_labels(text: &str) -> Result<Labels, String> {
-    let labels: Option<Labels> = text.split(',').map(parse_label).collect();
+    let labels: Option<Labels> = text.split(',').filter(|_| !text.is_empty()).map(parse_label).collect();
     labels.ok_or_else(|| "write each label as KEY=VALUE, and a comma between two".to_owned())
 }
 

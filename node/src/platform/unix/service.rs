@@ -138,11 +138,18 @@ pub(crate) fn make_data_dir(_: &Path) -> io::Result<()> {
     Ok(())
 }
 
+fn systemctl(arguments: &[&str]) -> bool {
+    Command::new("systemctl").args(arguments).status().is_ok_and(|status| status.success())
+}
+
+/// Whether a systemd unit runs, and starts at boot.
+pub(crate) fn is_enabled_and_active(unit: &str) -> bool {
+    ["is-enabled", "is-active"].iter().all(|query| systemctl(&[query, "--quiet", unit]))
+}
+
 /// Enables a systemd unit at boot, and starts or restarts it now. The error tells the operator to correct the file
 /// `configuration` and restart the unit.
 pub(crate) fn enable(unit: &str, configuration: &Path) -> Result<(), String> {
-    let systemctl =
-        |arguments: &[&str]| Command::new("systemctl").args(arguments).status().is_ok_and(|status| status.success());
     // A unit that runs already needs the new configuration.
     if systemctl(&["enable", "--quiet", unit]) && systemctl(&["restart", unit]) {
         return Ok(());

@@ -227,6 +227,14 @@ pub(crate) fn make_data_dir(data_dir: &Path) -> io::Result<()> {
     create_private_dirs(data_dir)
 }
 
+/// Whether the node's service runs, and starts at boot.
+pub(crate) fn is_enabled_and_active(_: &str) -> bool {
+    open(NAME, ServiceAccess::QUERY_STATUS | ServiceAccess::QUERY_CONFIG).is_ok_and(|service| {
+        service.query_status().is_ok_and(|status| status.current_state == ServiceState::Running)
+            && service.query_config().is_ok_and(|config| config.start_type == ServiceStartType::AutoStart)
+    })
+}
+
 /// Installs this program as a Windows service, and starts it now and at boot. `configuration` is the node's
 /// configuration file, which an error may advise the operator to change.
 pub(crate) fn enable(unit: &str, configuration: &Path) -> Result<(), String> {
