@@ -52,6 +52,7 @@ mod reload;
 mod run_node;
 mod seed;
 mod setup;
+mod signer;
 mod status;
 mod table;
 mod trust;

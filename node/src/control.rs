@@ -30,6 +30,7 @@ use std::fs::File;
 
 use messages::ApiRequest;
 use reply::ReplySender;
+use updraft_protocol::key::SharedSigner;
 
 use crate::engine::io::Actor;
 
@@ -59,6 +60,8 @@ pub(crate) struct ApiCall {
     pub actor: Actor,
     /// Files that the client opened, in the order in which the request names their paths.
     pub files: Vec<File>,
+    /// The programs of `--signer`. Only a command in the same process has them: they never come through the socket.
+    pub signers: Vec<SharedSigner>,
     /// Channel for progress, events and the result. Dropping it without a result sends the client an error.
     pub reply: ReplySender,
 }

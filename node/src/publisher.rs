@@ -41,6 +41,7 @@ pub(crate) mod members_keys;
 mod patches;
 pub(crate) mod policy;
 pub(crate) mod publisher_keys;
+pub(crate) mod signer_program;
 
 /// A failure to publish.
 #[derive(Debug, thiserror::Error)]

@@ -19,9 +19,11 @@ use crate::canonical;
 use crate::digest::Digest;
 use crate::limits::MAX_KEY_ID_BYTES;
 
+pub use signer::{MetadataSigner, SharedSigner, SignerError};
 use verifying::VerifyingKey;
 
 mod low_s;
+mod signer;
 mod spki;
 mod verifying;
 
@@ -86,7 +88,7 @@ impl fmt::Debug for KeyId {
 pub enum SignatureScheme {
     /// `ed25519`. Updraft signs and verifies with this scheme.
     Ed25519,
-    /// `ecdsa-sha2-nistp256`. Updraft only verifies with this scheme.
+    /// `ecdsa-sha2-nistp256`. Updraft verifies with this scheme; only a [`MetadataSigner`] of others signs with it.
     EcdsaSha2Nistp256,
     /// `rsassa-pss-sha256`. Updraft only verifies with this scheme.
     RsassaPssSha256,
@@ -157,8 +159,20 @@ impl From<PublicKey> for KeyObject {
 impl PublicKey {
     /// The ed25519 public key of these 32 bytes. Bytes that are not a curve point give a key that verifies nothing.
     pub fn ed25519(bytes: [u8; 32]) -> Self {
-        let keyval = KeyValue { public: HEXLOWER.encode(&bytes), other: BTreeMap::new() };
-        let (keytype, scheme) = ("ed25519".to_owned(), "ed25519".to_owned());
+        Self::new("ed25519", &SignatureScheme::Ed25519, HEXLOWER.encode(&bytes))
+    }
+
+    /// Parses an ed25519 or P-256 key in PEM (RFC 7468, 13). The key id does not depend on the text's line breaks.
+    pub(crate) fn from_pem(pem: &str) -> Option<Self> {
+        match spki::p256(pem) {
+            Some(_) => Some(Self::new("ecdsa", &SignatureScheme::EcdsaSha2Nistp256, spki::normalise(pem)?)),
+            None => spki::ed25519(pem).map(Self::ed25519),
+        }
+    }
+
+    fn new(keytype: &str, scheme: &SignatureScheme, public: String) -> Self {
+        let (keytype, scheme) = (keytype.to_owned(), scheme.as_str().to_owned());
+        let keyval = KeyValue { public, other: BTreeMap::new() };
         Self::from(KeyObject { keytype, scheme, keyval, other: BTreeMap::new() })
     }
 

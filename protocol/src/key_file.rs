@@ -68,7 +68,9 @@ pub enum KeyFileError {
     /// The decrypted or plain bytes are not an ed25519 key.
     #[error(transparent)]
     Key(#[from] KeyError),
-    #[error("not a public key: {reason}; a public key file is written by `updraft key generate`, as NAME.pub")]
+    #[error(
+        "not a public key: {reason}; use NAME.pub of `updraft key generate`, or a PEM text with -----BEGIN PUBLIC KEY-----"
+    )]
     Public { reason: String },
 }
 
@@ -223,7 +225,7 @@ pub fn encode_public(key: &PublicKey) -> Vec<u8> {
     bytes
 }
 
-/// Parses a public key file.
+/// Parses a public key file: that of [`encode_public`], or an ed25519 or P-256 key in PEM.
 ///
 /// # Errors
 ///
@@ -234,11 +236,15 @@ pub fn parse_public(bytes: &[u8]) -> Result<PublicKey, KeyFileError> {
     if u64::try_from(bytes.len()).is_ok_and(|length| length > MAX_KEY_FILE_BYTES) {
         return Err(refused(format!("{} bytes; at most {MAX_KEY_FILE_BYTES} are read", bytes.len())));
     }
-    if bytes.starts_with(b"-----BEGIN") {
-        return Err(refused("this is a PEM file; keep private keys to yourself".to_owned()));
-    }
-    let value = canonical::parse(bytes).map_err(|error| refused(error.to_string()))?;
-    let key: PublicKey = serde_json::from_value(value).map_err(|error| refused(error.to_string()))?;
+    let text = String::from_utf8_lossy(bytes);
+    let key: PublicKey = if text.contains("PRIVATE KEY-----") {
+        return Err(refused("this is a private key; keep it to yourself".to_owned()));
+    } else if text.contains("-----BEGIN") {
+        PublicKey::from_pem(&text).ok_or_else(|| refused("it must be one ed25519 or P-256 key alone".to_owned()))?
+    } else {
+        let value = canonical::parse(bytes).map_err(|error| refused(error.to_string()))?;
+        serde_json::from_value(value).map_err(|error| refused(error.to_string()))?
+    };
     if key.is_usable() {
         Ok(key)
     } else {
@@ -334,6 +340,27 @@ mod tests {
             )
         );
         assert_eq!(parse_public(&bytes).expect("read"), key().public());
+    }
+
+    fn public_pem(body: &str) -> Vec<u8> {
+        format!("-----BEGIN PUBLIC KEY-----\n{body}\n-----END PUBLIC KEY-----\n").into_bytes()
+    }
+
+    #[test]
+    fn an_ed25519_key_in_pem_is_the_same_as_in_a_file_of_ours() {
+        let bytes = data_encoding::BASE64.encode(&key().public().ed25519_bytes().expect("ed25519"));
+        assert_eq!(parse_public(&public_pem(&format!("MCowBQYDK2VwAyEA{bytes}"))), Ok(key().public()));
+        // The same bytes as a key of X25519, which does not sign.
+        assert!(parse_public(&public_pem(&format!("MCowBQYDK2VuAyEA{bytes}"))).is_err());
+    }
+
+    #[test]
+    fn a_p256_key_has_one_id_however_its_lines_break() {
+        let keys = ["\n", "\r\n", " "].map(crate::tuf::fixture::p256::public);
+        let read = keys.each_ref().map(|key| parse_public(key.public().as_bytes()).expect("a key in PEM"));
+        assert!(read.iter().all(|key| key.id() == read[0].id() && key.is_same_key(&keys[0])));
+        // Ids are in signed metadata. With another form, a signer would no longer find its key there.
+        assert_eq!(read[0].id().as_str(), "83681e4a6b43d93a4e361c5d9ac11550debae7c3311e0196bab9a9d70ed69454");
     }
 
     #[test]

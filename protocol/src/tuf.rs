@@ -32,7 +32,7 @@ pub(crate) use head_form::HeadFormError;
 pub use lookup::{Freshness, RoleRequest, TargetResolution};
 pub use part::{FileMeta, Hashes, InvalidRoleName, KeyTable, RoleKeys, RoleName, TargetInfo};
 pub use role::{Root, RootRoles, Snapshot, Targets, Timestamp, TopRole};
-pub use sign::{cosign, sign_role};
+pub use sign::{cosign, sign_role, try_sign_role};
 pub use signed_part::Role;
 pub use signers::RoleSigners;
 pub use trusted::{ExpiryCheck, MetadataChange, TrustedMetadata, repository_id};

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use updraft_protocol::time::UtcTime;
+use updraft_protocol::key::SharedSigner;
 
 use super::error::CommandError;
 use super::output::Output;
@@ -20,6 +21,13 @@ use crate::engine::io::Actor;
 use crate::platform::access;
 use crate::publisher::keys::PassphraseProvider;
 use crate::runtime::{RecoveryReport, RunningNode, start_offline};
+
+/// The access to a publisher's keys that only a node in the command's own process gets.
+#[derive(Debug)]
+pub(super) struct KeyAccess {
+    pub passphrases: Arc<dyn PassphraseProvider>,
+    pub signers: Vec<SharedSigner>,
+}
 
 /// A response of the local API, and whether it came from a temporary offline node.
 #[derive(Debug)]
@@ -63,12 +71,12 @@ pub(crate) fn call_or_start<R: DeserializeOwned>(
     Ok(NodeResponse { view: decode(response)?, is_offline })
 }
 
-/// Starts an offline node in this process to handle one request. `unlock` supplies the passphrases of publishers' keys.
+/// Starts an offline node in this process to handle one request. `keys` are those of a publisher.
 pub(super) fn call_offline(
     data_dir: &Path,
     request: ApiRequest,
     files: Vec<File>,
-    unlock: Option<Arc<dyn PassphraseProvider>>,
+    keys: Option<KeyAccess>,
     output: &mut Output,
 ) -> Result<Value, CommandError> {
     let flags = ConfigLayer { data_dir: Some(data_dir.to_owned()), ..ConfigLayer::default() };
@@ -78,10 +86,7 @@ pub(super) fn call_offline(
     access::as_owner(data_dir, || {
         block_on(async {
             let node = start_offline(config).await?;
-            if let Some(unlock) = unlock {
-                node.set_passphrases(unlock);
-            }
-            let response = call_in_process(&node, request, actor, files, output).await;
+            let response = call_in_process(&node, request, actor, files, keys, output).await;
             node.stop();
             node.stopped().await;
             response
@@ -134,11 +139,16 @@ pub(super) async fn call_in_process(
     request: ApiRequest,
     actor: Actor,
     files: Vec<File>,
+    keys: Option<KeyAccess>,
     output: &mut Output,
 ) -> Result<Value, CommandError> {
+    let signers = keys.map_or_else(Vec::new, |keys| {
+        node.set_passphrases(keys.passphrases);
+        keys.signers
+    });
     let mut display = ProgressDisplay::new(output.can_redraw());
     let result =
-        node.request_with(request, actor, files, |progress| display.show(output.progress_stream(), progress)).await;
+        node.request_with(request, actor, files, signers, |progress| display.show(output.progress_stream(), progress)).await;
     display.clear(output.progress_stream());
     Ok(result?)
 }

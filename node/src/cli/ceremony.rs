@@ -13,6 +13,7 @@ use updraft_protocol::tuf::{Ceremony, CeremonyChange, CeremonyError, Quorum, Rol
 
 use super::output::{Painter, Style, printable, shell_quote};
 use super::passphrase::PassphraseFlags;
+use super::signer::SignerFlags;
 use super::{CommandError, ExitCode, GlobalArgs, Output, absolute, api};
 use crate::common::atomic;
 use crate::control::messages::ApiRequest;
@@ -98,6 +99,8 @@ pub(crate) struct ChangeFlags {
     pub yes: bool,
     #[command(flatten)]
     pub keys: KeysFlags,
+    #[command(flatten)]
+    pub signer: SignerFlags,
 }
 
 #[derive(Debug, Args)]
@@ -113,6 +116,8 @@ pub(crate) struct SignArgs {
     pub yes: bool,
     #[command(flatten)]
     pub keys: KeysFlags,
+    #[command(flatten)]
+    pub signer: SignerFlags,
 }
 
 /// Output of `updraft root show` and `updraft targets show`.
@@ -257,11 +262,12 @@ fn read_merged(files: &[PathBuf]) -> Result<Ceremony, CommandError> {
     Ok(ceremony)
 }
 
-/// Asks for confirmation, then signs the ceremony with all authorised keys on this machine. Returns false if there is
-/// no such key.
+/// Asks for confirmation, then signs the ceremony with the signer programs and all authorised keys on this machine.
+/// Returns false if there is no such key.
 fn sign_locally(
     ceremony: &mut Ceremony,
     keys: &KeyStore,
+    programs: &SignerFlags,
     yes: bool,
     output: &mut Output,
 ) -> Result<bool, CommandError> {
@@ -272,18 +278,25 @@ fn sign_locally(
     if !output.confirm(yes, "Sign this with the keys here?")? {
         return Err(CommandError::error("nothing was signed"));
     }
-    let signing = keys.open_all(&ceremony.authorised())?;
-    ceremony.sign(&signing.iter().collect::<Vec<_>>())?;
+    let (authorised, mut signing) = (ceremony.authorised(), programs.open()?);
+    let mut ids = programs.signers.iter().zip(signing.iter().map(|signer| signer.public().id()));
+    if let Some((program, keyid)) = ids.find(|(_, keyid)| !authorised.lists(keyid)) {
+        let text = format!("the key {} of the signer {} may not sign this", keys::short_id(&keyid), program.display());
+        return Err(CommandError::error(text).with_hint("`updraft key list` at the seed shows the keys of each role"));
+    }
+    signing.extend(keys::share(keys.open_all(&authorised)?));
+    ceremony.sign(&signing.iter().map(|signer| &**signer).collect::<Vec<_>>())?;
     Ok(!signing.is_empty())
 }
 
 fn sign(args: &SignArgs, global: &GlobalArgs, output: &mut Output) -> Result<(), CommandError> {
     let mut ceremony = read_merged(&args.files)?;
     let keys = args.keys.open(global, output)?;
-    if !sign_locally(&mut ceremony, &keys, args.yes, output)? {
+    if !sign_locally(&mut ceremony, &keys, &args.signer, args.yes, output)? {
         let command = runtime::command_for(&ceremony);
-        return Err(CommandError::error(format!("no key in {} may sign this", keys.directory().display()))
-            .with_hint(format!("name the directory with --keys DIR; {command} show FILE lists who may sign")));
+        return Err(CommandError::error(format!("no key in {} may sign this", keys.directory().display())).with_hint(
+            format!("name the key with --keys DIR or --signer PROGRAM; {command} show FILE lists who may sign"),
+        ));
     }
     let to = args.output.as_deref().unwrap_or(&args.files[0]);
     write(&ceremony, to, output)
@@ -342,7 +355,7 @@ pub(crate) fn propose(
     let change = TrustChange { expires_days: flags.expires_days, ..change };
     let mut ceremony = ceremony::draft(&repository.view.trusted, repository.roots, &change, wall_clock())?;
     if sign_now {
-        sign_locally(&mut ceremony, &flags.keys.open(global, output)?, flags.yes, output)?;
+        sign_locally(&mut ceremony, &flags.keys.open(global, output)?, &flags.signer, flags.yes, output)?;
         if ceremony.finish().is_ok() {
             return apply(&ceremony, global, output);
         }

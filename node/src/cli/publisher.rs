@@ -11,10 +11,11 @@ use clap::Args;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::api::{self, NodeResponse};
+use super::api::{self, KeyAccess, NodeResponse};
 use super::passphrase::PassphraseFlags;
 use super::progress::ProgressDisplay;
 use super::run_node::{block_on, launch, listen_for_stop};
+use super::signer::SignerFlags;
 use super::{CommandError, Output, absolute, peer};
 use crate::config::{NodeConfig, NodeRole};
 use crate::control::client::{ApiClient, ClientError, decode};
@@ -28,6 +29,7 @@ use crate::runtime::publishing::publish as runtime;
 use crate::runtime::startup::inspect;
 
 #[derive(Debug, Args)]
+#[command(mut_arg("signers", |signers| signers.conflicts_with("key")))]
 pub(super) struct SeedFlags {
     /// To publish from another machine, such as in CI: the seed's ticket, or a file with it. Needed once for each data
     /// directory
@@ -35,6 +37,8 @@ pub(super) struct SeedFlags {
     join: Option<String>,
     #[command(flatten)]
     passphrase: PassphraseFlags,
+    #[command(flatten)]
+    signer: SignerFlags,
 }
 
 impl SeedFlags {
@@ -48,21 +52,33 @@ impl SeedFlags {
         if let Some(key) = key_path(&mut request) {
             *key = absolute(key)?;
         }
-        let (response, is_offline) = match ApiClient::connect(data_dir).map(drop) {
+        let (connection, has_signers) = (ApiClient::connect(data_dir).map(drop), !self.signer.signers.is_empty());
+        // A node's user must get neither a program to run, nor the credentials in this command's environment.
+        if has_signers && (connection.is_ok() || access::other_owner(data_dir).is_some()) {
+            let text =
+                format!("{} is the data directory of a node, and a node never runs a signer", data_dir.display());
+            return Err(
+                CommandError::usage(text).with_hint("add --join TICKET, and a --data-dir for this command alone")
+            );
+        }
+        let (response, is_offline) = match connection {
             Ok(()) => {
                 // Packing may take longer than the node waits for a request.
                 let files = open_files(data_dir, &mut request, output)?;
                 (api::call_with(ApiClient::connect(data_dir)?, &request, files, output)?, false)
             }
             Err(ClientError::Unreachable { .. }) if inspect::role(data_dir) == NodeRole::Seed => {
-                let files = open_files(data_dir, &mut request, output)?;
-                let unlock = self.passphrase.provider(output)?;
-                (api::call_offline(data_dir, request, files, Some(unlock), output)?, true)
+                let files = if has_signers { Vec::new() } else { open_files(data_dir, &mut request, output)? };
+                (api::call_offline(data_dir, request, files, Some(self.key_access(output)?), output)?, true)
             }
             Err(ClientError::Unreachable { .. }) => (self.join_and_submit(data_dir, request, output)?, false),
             Err(error) => return Err(error.into()),
         };
         Ok(NodeResponse { view: decode(response)?, is_offline })
+    }
+
+    fn key_access(&self, output: &Output) -> Result<KeyAccess, CommandError> {
+        Ok(KeyAccess { passphrases: self.passphrase.provider(output)?, signers: self.signer.open()? })
     }
 
     fn join_and_submit(
@@ -76,7 +92,7 @@ impl SeedFlags {
             Some(_) => open_files(data_dir, &mut request, output)?,
             None => Vec::new(),
         };
-        let unlock = self.passphrase.provider(output)?;
+        let keys = self.key_access(output)?;
         let ticket = self.join.as_deref().map(peer::read_ticket).transpose()?.map(|ticket| ticket.to_string());
         let defaults = NodeConfig::new(data_dir, NodeRole::Peer)?;
         let config = NodeConfig { ticket, listen: Vec::new(), launched_from: None, adopt_wait_seconds: 0, ..defaults };
@@ -84,9 +100,8 @@ impl SeedFlags {
             block_on(async {
                 let mut signals = listen_for_stop()?;
                 let node = launch(config).await?;
-                node.set_passphrases(unlock);
                 let result = {
-                    let mut call = pin!(api::call_in_process(&node, request, Actor::default(), files, output));
+                    let mut call = pin!(api::call_in_process(&node, request, Actor::default(), files, Some(keys), output));
                     tokio::select! {
                         result = &mut call => result,
                         () = signals.recv() => {

@@ -202,7 +202,7 @@ impl ApiConnection {
     /// Sends the request to the runtime.
     async fn call(&self, request: ApiRequest, actor: Actor) -> Result<ReplyReceiver, ErrorBody> {
         let (reply, replies) = reply::channel();
-        let call = ApiCall { request, actor, files: self.files.take(), reply };
+        let call = ApiCall { request, actor, files: self.files.take(), signers: Vec::new(), reply };
         self.calls.send_timeout(call, QUEUE_TIMEOUT).await.map_err(|error| match error {
             SendTimeoutError::Closed(_) => stopping(),
             SendTimeoutError::Timeout(_) => ErrorBody::new(ErrorCode::Error, "the node is too busy to take a request")

@@ -334,7 +334,7 @@ mod tests {
     fn apply_change(change: &TrustChange, before: &SignedMetadata, keys: &KeyStore) -> SignedMetadata {
         let mut ceremony = draft(&before.trusted, vec![root(before)], change, now()).expect("drafted");
         let signing = keys.open_all(&ceremony.authorised()).expect("all here");
-        ceremony.sign(&signing.iter().collect::<Vec<_>>()).expect("signed");
+        ceremony.sign(&signing.iter().map(|key| key as _).collect::<Vec<_>>()).expect("signed");
         apply(&ceremony, &view(before), keys, now()).expect("applied")
     }
 
@@ -379,7 +379,7 @@ mod tests {
         let mut ceremony = draft(trusted, vec![root(&made.signed)], &change, now()).expect("drafted");
         let signing = keys.open_all(&ceremony.authorised()).expect("all here");
         assert!(matches!(apply(&ceremony, &view(&made.signed), &keys, now()), Err(ChangeError::Ceremony(_))));
-        ceremony.sign(&signing.iter().collect::<Vec<_>>()).expect("signed");
+        ceremony.sign(&signing.iter().map(|key| key as _).collect::<Vec<_>>()).expect("signed");
         let signed = apply(&ceremony, &view(&made.signed), &keys, now()).expect("applied");
         assert_eq!(versions(&signed), [2, 2, 1, 1], "what the targets delegate to is as it was");
         assert!(matches!(apply(&ceremony, &view(&signed), &keys, now()), Err(ChangeError::AlreadyApplied)));
@@ -417,7 +417,7 @@ mod tests {
         let change = rotation(&trusted, &RoleName::timestamp(), new, &[]).expect("one key");
         let mut ceremony = draft(&trusted, vec![root(&made.signed)], &change, now()).expect("drafted");
         let signing = keys.open_all(&ceremony.authorised()).expect("all here");
-        ceremony.sign(&signing.iter().collect::<Vec<_>>()).expect("signed");
+        ceremony.sign(&signing.iter().map(|key| key as _).collect::<Vec<_>>()).expect("signed");
         let signed = apply(&ceremony, &view(&pushed), &keys, now()).expect("applied");
         let version = |signed: &SignedMetadata| signed.trusted.timestamp().map_or(0, |timestamp| timestamp.version);
         assert_eq!(version(&signed), 1);
@@ -462,7 +462,7 @@ mod tests {
         let later = now().plus_days(300);
         let mut ceremony = draft(&renewed.trusted, roots, &change, later).expect("drafted");
         let signing = keys.open_all(&ceremony.authorised()).expect("all here");
-        ceremony.sign(&signing.iter().collect::<Vec<_>>()).expect("signed");
+        ceremony.sign(&signing.iter().map(|key| key as _).collect::<Vec<_>>()).expect("signed");
         let without = apply(&ceremony, &view(&renewed), &keys, later).expect("applied");
         assert_eq!(versions(&without)[2], 0);
         // The seed cannot sign for a publisher whose key is elsewhere.

@@ -11,7 +11,7 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use updraft_protocol::key::{KeyId, PublicKey, SigningKey};
+use updraft_protocol::key::{KeyId, PublicKey, SharedSigner, SigningKey};
 use updraft_protocol::key_file::{self, KeyFileError, KeyFileKind, MAX_KEY_FILE_BYTES, Passphrase};
 use updraft_protocol::tuf::{RoleName, RoleSigners, TrustedMetadata};
 use zeroize::Zeroizing;
@@ -456,9 +456,14 @@ impl KeyStore {
 }
 
 impl KeySource for KeyStore {
-    fn signers(&self, role: &RoleName, authorised: &RoleSigners) -> Result<Vec<SigningKey>, KeySourceError> {
-        Ok(self.unlock(role, authorised)?)
+    fn signers(&self, role: &RoleName, authorised: &RoleSigners) -> Result<Vec<SharedSigner>, KeySourceError> {
+        Ok(share(self.unlock(role, authorised)?))
     }
+}
+
+/// Wraps keys in memory as signers.
+pub(crate) fn share(keys: Vec<SigningKey>) -> Vec<SharedSigner> {
+    keys.into_iter().map(|key| Arc::new(key) as SharedSigner).collect()
 }
 
 #[cfg(test)]

@@ -1,17 +1,17 @@
-//! The publisher's keys: a directory of keys, or one file.
+//! The publisher's keys: a directory of keys, one file, or signer programs.
 
 use std::fmt;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use updraft_protocol::key::{PublicKey, SigningKey};
+use updraft_protocol::key::{KeyId, PublicKey, SharedSigner, SigningKey};
 use updraft_protocol::key_file;
 use updraft_protocol::names::Product;
 use updraft_protocol::tuf::{RoleName, RoleSigners};
 use zeroize::Zeroizing;
 
-use super::keys::{KeyStore, KeysError, PassphraseProvider, decode_private, read_private_from};
+use super::keys::{KeyStore, KeysError, PassphraseProvider, decode_private, read_private_from, share, short_id};
 use crate::engine::publish::draft::{KeySource, KeySourceError};
 use crate::platform::access;
 
@@ -22,6 +22,8 @@ pub(crate) enum PublisherKeys {
     Directory(KeyStore),
     /// A single key file.
     Single(KeyFile),
+    /// The programs of `--signer`; at least one.
+    Programs(Vec<SharedSigner>),
 }
 
 /// The contents of a private key file. The file is read only once, because it may be a pipe.
@@ -58,33 +60,40 @@ impl PublisherKeys {
         match self {
             Self::Directory(keys) => Self::Directory(keys.with_passphrases(passphrases)),
             Self::Single(key) => Self::Single(KeyFile { passphrases: Some(passphrases), ..key }),
+            Self::Programs(_) => self,
         }
     }
 
-    /// Returns the public key that will sign a new product's releases. A single key file yields its own key. A key
-    /// directory yields the product's key, which is generated if missing.
+    /// Returns the public key that will sign a new product's releases. A key file or the first program yields
+    /// its own key. A key directory yields the product's key, which is generated if missing.
     pub(crate) fn new_product_key(&self, product: &Product) -> Result<PublicKey, KeysError> {
         let keys = match self {
             Self::Directory(keys) => keys,
             Self::Single(key) => return Ok(key.open()?.public()),
+            Self::Programs(programs) => return Ok(programs[0].public()),
         };
         Ok(keys.get_or_generate(&RoleName::releases(product).file_stem())?.public())
     }
 
-    /// Checks that a key directory has enough keys to sign `role`; the error names the missing keys. A single key file
+    /// Checks that there are enough keys to sign `role`; the error names the missing keys. A single key file
     /// always passes, because checking it could need a passphrase.
     pub(crate) fn require(&self, role: &RoleName, authorised: &RoleSigners) -> Result<(), KeysError> {
         match self {
             Self::Directory(keys) => keys.require(role, authorised),
             Self::Single(_) => Ok(()),
+            Self::Programs(programs) => choose(programs, role, authorised).map(drop),
         }
     }
 
-    /// The path of the keys, for messages.
-    pub(crate) fn path(&self) -> &Path {
+    /// The place of the keys, for messages.
+    pub(crate) fn location(&self) -> String {
         match self {
-            Self::Directory(keys) => keys.directory(),
-            Self::Single(key) => &key.path,
+            Self::Directory(keys) => keys.directory().display().to_string(),
+            Self::Single(key) => key.path.display().to_string(),
+            Self::Programs(programs) => {
+                let ids: Vec<String> = programs.iter().map(|program| short_id(&program.public().id())).collect();
+                format!("the signers, which have {}", ids.join(", "))
+            }
         }
     }
 
@@ -94,6 +103,8 @@ impl PublisherKeys {
         let file = match self {
             Self::Directory(keys) => return keys.unlock(role, authorised),
             Self::Single(file) => file,
+            // A program never hands out its key.
+            Self::Programs(_) => return Err(missing(role, authorised, &[], Vec::new())),
         };
         let name = file.path.display().to_string();
         let key = file.open()?;
@@ -101,11 +112,32 @@ impl PublisherKeys {
         if id.is_some() && authorised.threshold == 1 {
             return Ok(vec![key]);
         }
-        let missing = authorised.keys.iter().map(|(keyid, _)| keyid).filter(|keyid| Some(*keyid) != id.as_ref());
-        let missing = missing.cloned().collect();
-        let here = id.iter().map(|_| name.clone()).collect();
-        Err(KeysError::Missing { role: role.clone(), threshold: authorised.threshold, missing, here })
+        Err(missing(role, authorised, id.as_slice(), id.iter().map(|_| name.clone()).collect()))
     }
+}
+
+/// The error for a role of which only the keys `found` are available. `here` has their names.
+fn missing(role: &RoleName, authorised: &RoleSigners, found: &[KeyId], here: Vec<String>) -> KeysError {
+    let missing = authorised.keys.iter().map(|(keyid, _)| keyid).filter(|keyid| !found.contains(keyid));
+    KeysError::Missing {
+        role: role.clone(),
+        threshold: authorised.threshold,
+        missing: missing.cloned().collect(),
+        here,
+    }
+}
+
+/// Chooses as many of `programs` as the threshold of `role` requires, each with another of its keys.
+fn choose(
+    programs: &[SharedSigner],
+    role: &RoleName,
+    authorised: &RoleSigners,
+) -> Result<Vec<SharedSigner>, KeysError> {
+    let holder = |keyid: &KeyId| programs.iter().find(|program| program.public().id() == *keyid).cloned();
+    let (ids, found): (Vec<_>, Vec<_>) =
+        authorised.keys.iter().filter_map(|(keyid, _)| Some((keyid.clone(), holder(keyid)?))).unzip();
+    let needed = usize::try_from(authorised.threshold).ok().and_then(|needed| found.get(..needed));
+    needed.map(<[_]>::to_vec).ok_or_else(|| missing(role, authorised, &ids, ids.iter().map(short_id).collect()))
 }
 
 impl KeyFile {
@@ -115,8 +147,11 @@ impl KeyFile {
 }
 
 impl KeySource for PublisherKeys {
-    fn signers(&self, role: &RoleName, authorised: &RoleSigners) -> Result<Vec<SigningKey>, KeySourceError> {
-        Ok(self.unlock(role, authorised)?)
+    fn signers(&self, role: &RoleName, authorised: &RoleSigners) -> Result<Vec<SharedSigner>, KeySourceError> {
+        Ok(match self {
+            Self::Programs(programs) => choose(programs, role, authorised)?,
+            Self::Directory(_) | Self::Single(_) => share(self.unlock(role, authorised)?),
+        })
     }
 }
 
@@ -141,6 +176,16 @@ mod tests {
         let error = source.unlock(&role, &authorised(&[&other])).expect_err("it may not");
         assert!(matches!(&error, KeysError::Missing { here, .. } if here.is_empty()), "{error}");
         assert!(error.to_string().contains(&super::super::keys::short_id(&other.public().id())), "{error}");
+    }
+
+    #[test]
+    fn each_key_of_the_programs_counts_once_and_no_more_sign_than_needed() {
+        let [one, two, three, stranger] = [1, 2, 3, 4].map(|seed| SigningKey::from_seed([seed; 32]));
+        let role = "releases-app".parse().expect("a role name");
+        let two_of_three = RoleSigners { threshold: 2, ..authorised(&[&one, &two, &three]) };
+        let chosen = |keys: [&SigningKey; 3]| choose(&share(keys.map(Clone::clone).into()), &role, &two_of_three);
+        assert_eq!(chosen([&one, &two, &three]).expect("enough").len(), 2);
+        assert!(matches!(chosen([&one, &one, &stranger]), Err(KeysError::Missing { here, .. }) if here.len() == 1));
     }
 
     #[test]

@@ -6,10 +6,10 @@
 //! key disagree about who may sign.
 
 use data_encoding::BASE64;
-use ed25519_dalek::pkcs8::ObjectIdentifier;
 use ed25519_dalek::pkcs8::spki::SubjectPublicKeyInfoRef;
 use ed25519_dalek::pkcs8::spki::der::asn1::UintRef;
 use ed25519_dalek::pkcs8::spki::der::{self, Decode as _, Reader as _, SliceReader};
+use ed25519_dalek::pkcs8::{DecodePublicKey as _, ObjectIdentifier, PublicKeyBytes};
 
 use crate::limits::MAX_PUBLIC_KEY_BYTES;
 
@@ -46,6 +46,16 @@ pub(super) fn p256(pem: &str) -> Option<[u8; POINT_BYTES]> {
     let point: [u8; POINT_BYTES] = info.subject_public_key.as_bytes()?.try_into().ok()?;
     // SEC 1, 2.3.3. A compressed point would be a second encoding of the same key.
     (point[0] == 4).then_some(point)
+}
+
+/// Parses an ed25519 public key in PEM (RFC 8410, 4) into its 32 bytes.
+pub(super) fn ed25519(pem: &str) -> Option<[u8; 32]> {
+    PublicKeyBytes::from_public_key_der(&unwrap_pem(pem)?).ok().map(|key| key.0)
+}
+
+/// Writes a public key in PEM again, as OpenSSL does: in lines of 64 characters that end with a line feed.
+pub(super) fn normalise(pem: &str) -> Option<String> {
+    der::pem::encode_string("PUBLIC KEY", der::pem::LineEnding::LF, &unwrap_pem(pem)?).ok()
 }
 
 /// Parses an RSA public key in PEM into its modulus and exponent. `None` unless it is a valid key of 2048 to 8192 bits.

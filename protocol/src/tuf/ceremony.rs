@@ -92,6 +92,8 @@ pub enum CeremonyError {
     /// All quorums are reached, but the metadata does not verify.
     #[error("the signed metadata does not verify: {0}")]
     Verify(TufError),
+    #[error(transparent)]
+    Signer(#[from] crate::key::SignerError),
 }
 
 /// The desired content of the roles that a ceremony changes. The ceremony sets their versions.

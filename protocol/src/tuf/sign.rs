@@ -7,7 +7,7 @@
 use serde_json::Value;
 
 use crate::canonical;
-use crate::key::SigningKey;
+use crate::key::{MetadataSigner, SharedSigner, SignerError, SigningKey};
 
 use super::envelope::{self, Envelope, Signature};
 use super::error::TufError;
@@ -21,6 +21,21 @@ use super::signed_part::Role;
 pub fn sign_role<T: Role>(role: &T, keys: &[&SigningKey]) -> Vec<u8> {
     let message = canonical::encode(&Value::Object(role.to_signed()));
     build_envelope(&message, Vec::new(), keys)
+}
+
+/// Signs `role` like [`sign_role`], with signers of any kind.
+///
+/// # Errors
+///
+/// If a signer fails.
+pub fn try_sign_role<T: Role>(role: &T, signers: &[SharedSigner]) -> Result<Vec<u8>, SignerError> {
+    let message = canonical::encode(&Value::Object(role.to_signed()));
+    let signatures = signers.iter().map(|signer| signature(&**signer, &message));
+    Ok(build_envelope(&message, signatures.collect::<Result<_, _>>()?, &[]))
+}
+
+pub(super) fn signature(signer: &dyn MetadataSigner, message: &[u8]) -> Result<Signature, SignerError> {
+    Ok(Signature::new(signer.public().id(), &signer.try_sign(message)?))
 }
 
 /// Adds the signatures of `keys` to metadata that others may have signed already, as in a ceremony. Earlier signatures

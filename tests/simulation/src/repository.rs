@@ -7,6 +7,7 @@ use updraft_engine::metadata::catalog::CatalogView;
 use updraft_engine::publish::draft::{KeySource, KeySourceError, releases_delegation};
 use updraft_protocol::digest::Digest;
 use updraft_protocol::head::Head;
+use updraft_protocol::key::SharedSigner;
 use updraft_protocol::key::SigningKey;
 use updraft_protocol::manifest::{Manifest, ManifestBuilder};
 use updraft_protocol::meta::MetaFile;
@@ -40,8 +41,8 @@ impl TestKeys {
 }
 
 impl KeySource for TestKeys {
-    fn signers(&self, role: &RoleName, _authorised: &RoleSigners) -> Result<Vec<SigningKey>, KeySourceError> {
-        Ok(vec![self.key(role)])
+    fn signers(&self, role: &RoleName, _authorised: &RoleSigners) -> Result<Vec<SharedSigner>, KeySourceError> {
+        Ok(vec![Arc::new(self.key(role))])
     }
 }
 

@@ -197,7 +197,7 @@ fn the_key_may_come_through_a_pipe_and_the_fleet_says_by_which_ticket_the_build_
 }
 
 /// The commands of a step in the documented pipeline.
-fn step(name: &str) -> String {
+pub(super) fn step(name: &str) -> String {
     let (_, step) = PIPELINE.split_once(&format!("- name: {name}\n")).expect("there is such a step");
     let (_, commands) = step.split_once("run: |\n").expect("it runs something");
     commands.lines().take_while(|line| line.starts_with("          ")).collect::<Vec<_>>().join("\n")
@@ -212,7 +212,9 @@ fn the_documented_pipeline_publishes_fails_with_a_refused_release_and_keeps_no_k
     let (key, ticket) = (fs::read_to_string(&bed.key).expect("readable"), bed.seed.ticket(&[]));
     let run = |tag: &str, content: &str| {
         write(&runner.join("project/build/NAME"), content);
-        let commands = step("Publish").replace("editor", "app").replace("$(git log -1 --format=%ct)", "1700000000");
+        let commands = step("Publish with a stored key")
+            .replace("editor", "app")
+            .replace("$(git log -1 --format=%ct)", "1700000000");
         let mut command = Command::new("bash");
         command.args(["-e", "-c", &commands]).current_dir(runner.join("project"));
         command.env("PATH", &path).env("RUNNER_TEMP", runner.join("temp")).env("GITHUB_REF_NAME", tag);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use updraft_protocol::digest::Digest;
 use updraft_protocol::head::{Head, InlineFile};
-use updraft_protocol::key::{PublicKey, SigningKey};
+use updraft_protocol::key::{PublicKey, SharedSigner};
 use updraft_protocol::limits::{FULL_HEAD_BYTES, MAX_HEAD_BYTES};
 use updraft_protocol::members::AccessList;
 use updraft_protocol::meta::MetaFile;
@@ -16,7 +16,7 @@ use updraft_protocol::rollout::ChannelPolicy;
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::tuf::{
     DelegatedRole, Delegations, ExpiryCheck, FileMeta, FinishedCeremony, Role, RoleName, RoleSigners, Root, Snapshot,
-    TargetInfo, Targets, Timestamp, TopRole, TrustedMetadata, TufError, Verified, sign_role,
+    TargetInfo, Targets, Timestamp, TopRole, TrustedMetadata, TufError, Verified, try_sign_role,
 };
 
 use super::signed::SignedMetadata;
@@ -87,7 +87,7 @@ pub trait KeySource {
     /// # Errors
     ///
     /// If too few of the keys are available, or one cannot be decrypted.
-    fn signers(&self, role: &RoleName, authorised: &RoleSigners) -> Result<Vec<SigningKey>, KeySourceError>;
+    fn signers(&self, role: &RoleName, authorised: &RoleSigners) -> Result<Vec<SharedSigner>, KeySourceError>;
 }
 
 /// Signs `metadata` with the keys that may sign `role`.
@@ -98,7 +98,7 @@ fn sign<T: Role>(
     keys: &dyn KeySource,
 ) -> Result<Vec<u8>, DraftError> {
     let keys = keys.signers(role, authorised)?;
-    Ok(sign_role(metadata, &keys.iter().collect::<Vec<_>>()))
+    Ok(try_sign_role(metadata, &keys).map_err(KeySourceError::from)?)
 }
 
 /// Creates and signs version 1 of the root of a new repository. Each top-level role has the one key that `public`
@@ -307,7 +307,7 @@ impl MetadataDraft {
         let mut next = Root::clone(current);
         next.version += 1;
         next.expires = self.now.plus_days(ROOT_DAYS);
-        let bytes = sign_role(&next, &keys.iter().collect::<Vec<_>>());
+        let bytes = try_sign_role(&next, &keys).map_err(KeySourceError::from)?;
         self.trusted.update_root(&bytes).map_err(DraftError::WrongKeys)?;
         self.root = Some((next.version, bytes));
         Ok(())

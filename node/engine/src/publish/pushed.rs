@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use semver::Version;
 use updraft_protocol::digest::Digest;
+use updraft_protocol::key::SignerError;
 use updraft_protocol::manifest::Manifest;
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::node_status::Label;
@@ -16,7 +17,7 @@ use updraft_protocol::push::{PushRequest, PushedRelease};
 use updraft_protocol::release::Release;
 use updraft_protocol::rollout::{ChannelPolicy, InvalidSchedule, RolloutSchedule};
 use updraft_protocol::time::UtcTime;
-use updraft_protocol::tuf::{RoleName, Targets, sign_role};
+use updraft_protocol::tuf::{RoleName, Targets, try_sign_role};
 
 use super::draft::{DraftError, KeySource, KeySourceError, MetadataDraft, TARGETS_DAYS};
 use super::patch_bases::needed_patches;
@@ -37,6 +38,8 @@ pub enum PushError {
     /// The signing keys of the role are not available on this machine.
     #[error(transparent)]
     Keys(#[from] KeySourceError),
+    #[error(transparent)]
+    Signer(#[from] SignerError),
     /// The new metadata set cannot be signed.
     #[error(transparent)]
     Draft(#[from] DraftError),
@@ -78,7 +81,7 @@ fn expires(now: UtcTime) -> UtcTime {
 /// # Errors
 ///
 /// [`PushError::Rule`] if the product is not delegated or the push breaks a rule, [`PushError::Keys`] if the role's
-/// keys are not available.
+/// keys are not available, [`PushError::Signer`] if one of them fails.
 pub fn sign(
     product: &Product,
     new: Option<NewRelease<'_>>,
@@ -101,7 +104,7 @@ pub fn sign(
         next.targets.retain(|path, _| Patch::parse_path(path).is_none_or(|(_, from, to)| needed.contains(&(from, to))));
     }
     retire(&mut next, retired);
-    let file = sign_role(&next, &keys.signers(&role, &signers)?.iter().collect::<Vec<_>>());
+    let file = try_sign_role(&next, &keys.signers(&role, &signers)?)?;
     let release = new.map(|new| PushedRelease {
         path: new.release.path.clone(),
         channel: new.channel.clone(),

@@ -16,8 +16,9 @@ use crate::publisher::ceremony::{ProductKeys, TrustChange};
 use crate::publisher::keys::KeyStore;
 
 #[derive(Debug, Args)]
+#[command(mut_arg("signers", |signers| signers.requires("apply")))]
 pub(crate) struct DraftArgs {
-    /// Add a key to a role: a public key file, or the name of a key on this machine
+    /// Add a key to a role: a public key file (NAME.pub, or PEM), or the name of a key on this machine
     #[arg(long = "add-key", value_name = "ROLE=PUBFILE", value_parser = parse_pair::<RoleName>)]
     add_keys: Vec<(RoleName, String)>,
     /// Remove a key from a role; a prefix of its id is enough

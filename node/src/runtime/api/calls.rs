@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use semver::Version;
 use tokio::sync::{mpsc, oneshot};
+use updraft_protocol::key::SharedSigner;
 use updraft_protocol::names::{Channel, Platform, Product};
 use updraft_protocol::release::Release;
 
@@ -45,6 +46,8 @@ pub(crate) type CallResult = Result<ApiResponse, ErrorBody>;
 pub(crate) struct CallHandler {
     pub(crate) event_loop: EventLoop,
     pub(crate) reply: Arc<ReplySender>,
+    /// See [`ApiCall::signers`].
+    pub(crate) signers: Vec<SharedSigner>,
 }
 
 /// An install or a rollback that a client waits for.
@@ -80,8 +83,8 @@ pub(crate) fn unverified() -> ErrorBody {
 
 /// Serves local API requests until the node stops.
 pub(crate) async fn serve(event_loop: EventLoop, mut calls: mpsc::Receiver<ApiCall>) {
-    while let Some(ApiCall { request, actor, files, reply }) = calls.recv().await {
-        let handler = CallHandler { event_loop: event_loop.acting_for(actor), reply: Arc::new(reply) };
+    while let Some(ApiCall { request, actor, files, signers, reply }) = calls.recv().await {
+        let handler = CallHandler { event_loop: event_loop.acting_for(actor), reply: Arc::new(reply), signers };
         spawn(async move {
             if let ApiRequest::Events { follow, since } = request {
                 let reply = handler.reply;

@@ -132,7 +132,11 @@ impl CallHandler {
 
     async fn publisher(&self, key: Option<PathBuf>, file: Option<File>) -> Result<PublishSession, ErrorBody> {
         let path = key.unwrap_or_else(|| self.event_loop.storage.keys.directory().to_owned());
-        let keys = self.publisher_keys(path, file).await?;
+        let keys = if self.signers.is_empty() {
+            self.publisher_keys(path, file).await?
+        } else {
+            PublisherKeys::Programs(self.signers.clone())
+        };
         Ok(PublishSession { event_loop: self.event_loop.clone(), reply: self.reply.clone(), keys })
     }
 
@@ -417,7 +421,8 @@ impl PublishSession {
     ) -> Result<PushedRole, ErrorBody> {
         self.reply.progress(RequestProgress::local(ProgressPhase::Signing, 0, None));
         let (product, keys) = (product.clone(), self.keys.clone());
-        let signing = blocking(move || {
+        // A signer may wait for a person.
+        let signing = self.event_loop.long_blocking(move || {
             let new = new.as_ref().map(|(prepared, request)| NewRelease {
                 release: &prepared.release,
                 patches: &prepared.patches,
@@ -426,7 +431,7 @@ impl PublishSession {
             });
             pushed::sign(&product, new, &retired, &view, &keys, wall_clock()).map_err(|cause| push_error(&cause, &keys))
         });
-        signing.await
+        signing.await?
     }
 }
 

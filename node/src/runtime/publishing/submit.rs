@@ -43,9 +43,10 @@ pub(crate) enum SubmitOutcome {
 pub(crate) fn push_error(cause: &PushError, keys: &PublisherKeys) -> ErrorBody {
     match cause {
         PushError::Keys(_) => failure(cause).with_hint(format!(
-            "keys were looked for in {}; name the publisher's key with --key FILE, here or on the machine that has it",
-            keys.path().display()
+            "keys were looked for in {}; name the publisher's key with --key FILE or --signer PROGRAM, here or on the machine that has it",
+            keys.location()
         )),
+        PushError::Signer(_) => failure(cause).with_hint("nothing was published"),
         PushError::Rule(rule) => rule_error(rule),
         PushError::Draft(_) | PushError::Rollout(_) => failure(cause),
     }

@@ -9,6 +9,7 @@ use serde_json::Value;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
+use updraft_protocol::key::SharedSigner;
 use updraft_protocol::peer::PeerId;
 
 use crate::config::NodeConfig;
@@ -43,22 +44,23 @@ impl RunningNode {
     ///
     /// Returns the node's error for the request. Also fails if the node has stopped, or the response is not an `R`.
     pub async fn request<R: DeserializeOwned>(&self, request: ApiRequest) -> Result<R, ErrorBody> {
-        serde_json::from_value(self.request_with(request, Actor::default(), Vec::new(), |_| {}).await?)
+        serde_json::from_value(self.request_with(request, Actor::default(), Vec::new(), Vec::new(), |_| {}).await?)
             .map_err(calls::failure)
     }
 
-    /// Sends a request like [`Self::request`], but on behalf of `actor`. Also passes open `files` for the paths in the
-    /// request, and calls `report` with the progress.
+    /// Sends a request like [`Self::request`], but on behalf of `actor`. Also passes open `files` for the paths in the request, and the
+    /// `signers` of a publisher. Calls `report` with the progress.
     pub(crate) async fn request_with(
         &self,
         request: ApiRequest,
         actor: Actor,
         files: Vec<File>,
+        signers: Vec<SharedSigner>,
         mut report: impl FnMut(&RequestProgress),
     ) -> Result<Value, ErrorBody> {
         let stopped = || ErrorBody::new(ErrorCode::NodeUnreachable, "the node has stopped");
         let (reply, mut lines) = reply::channel();
-        self.calls.send(ApiCall { request, actor, files, reply }).await.map_err(|_| stopped())?;
+        self.calls.send(ApiCall { request, actor, files, signers, reply }).await.map_err(|_| stopped())?;
         loop {
             match lines.next().await.ok_or_else(stopped)? {
                 ResponseLine::Result(response) => {

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use super::super::envelope::Envelope;
 use super::super::error::TufError;
 use super::super::part::RoleName;
-use super::super::role::{Root, Targets, TopRole};
-use super::super::sign::{build_envelope, cosign};
+use super::super::role::{Targets, TopRole};
+use super::super::sign::{build_envelope, signature};
 use super::super::signers::RoleSigners;
 use super::super::verified::Verified;
 use super::{Ceremony, CeremonyDraft, CeremonyError, DraftContent};
 use crate::digest::Digest;
-use crate::key::{KeyId, SigningKey};
+use crate::key::{KeyId, MetadataSigner};
 use crate::limits::MAX_TARGETS_BYTES;
 
 /// The signing progress of one drafted role: the signatures that its delegator requires, and those given so far.
@@ -74,25 +74,23 @@ impl Ceremony {
     ///
     /// # Errors
     ///
-    /// Fails if a draft has no delegator, or no longer parses with the new signatures.
-    pub fn sign(&mut self, keys: &[&SigningKey]) -> Result<Vec<(RoleName, KeyId)>, CeremonyError> {
+    /// Fails if a signer does, or a draft has no delegator or no longer parses. The ceremony is then unchanged.
+    pub fn sign(&mut self, keys: &[&dyn MetadataSigner]) -> Result<Vec<(RoleName, KeyId)>, CeremonyError> {
         let mut added = Vec::new();
         let mut drafts = Vec::new();
         for draft in &self.drafts {
             let authorised = self.signers(draft)?;
-            let usable: Vec<&SigningKey> = keys
-                .iter()
-                .filter(|key| authorised.iter().any(|(_, _, signers)| signers.lists(&key.public().id())))
-                .copied()
-                .collect();
-            let known = |keyid: &KeyId| draft.envelope.signatures().iter().any(|s| s.keyid == *keyid);
-            let new = usable.iter().map(|key| key.public().id()).filter(|keyid| !known(keyid));
-            added.extend(new.map(|keyid| (draft.role.clone(), keyid)));
-            let bytes = match &draft.content {
-                DraftContent::Root(_) => cosign::<Root>(&draft.role, &draft.bytes(), &usable),
-                DraftContent::Targets(_) => cosign::<Targets>(&draft.role, &draft.bytes(), &usable),
-            };
-            drafts.push(CeremonyDraft::parse(draft.role.clone(), &bytes.map_err(CeremonyError::Verify)?)?);
+            let mut signatures = draft.envelope.signatures().to_vec();
+            for key in keys {
+                let keyid = key.public().id();
+                let may_sign = authorised.iter().any(|(_, _, signers)| signers.lists(&keyid));
+                if may_sign && !signatures.iter().any(|known| known.keyid == keyid) {
+                    signatures.push(signature(*key, draft.envelope.message())?);
+                    added.push((draft.role.clone(), keyid));
+                }
+            }
+            let bytes = build_envelope(draft.envelope.message(), signatures, &[]);
+            drafts.push(CeremonyDraft::parse(draft.role.clone(), &bytes)?);
         }
         self.drafts = drafts;
         Ok(added)

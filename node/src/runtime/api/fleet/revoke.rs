@@ -112,7 +112,7 @@ fn members_key(keys: &PublisherKeys, trusted: &TrustedMetadata) -> Result<Signin
     let role = RoleName::members();
     let signers = trusted.signers(&role).ok_or_else(unverified)?;
     let found = keys.unlock(&role, &signers).map_err(|cause| match cause {
-        KeysError::Missing { .. } => failure(format!("no key in {} may revoke machines", keys.path().display())),
+        KeysError::Missing { .. } => failure(format!("no key in {} may revoke machines", keys.location())),
         cause => failure(cause),
     });
     Ok(found?.pop().expect("there is one, or an error"))
