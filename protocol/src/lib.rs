@@ -5,6 +5,9 @@
 //! Architecture invariant: this crate uses no sockets, files, clocks, random numbers or threads. Bytes and the time
 //! come in, a result goes out. `clippy.toml` forbids the rest.
 
+#[cfg(feature = "schema")]
+pub use schemars;
+
 pub mod bitmap;
 pub mod canonical;
 pub mod digest;

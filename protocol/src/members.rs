@@ -50,6 +50,7 @@ fn own_product() -> Product {
 
 /// The role of a node in its repository.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum MemberRole {
     /// The node owns the repository.
@@ -261,6 +262,7 @@ pub enum Answer {
 
 /// The reason why a node is not admitted. Only a former member learns more than [`Refusal::Unknown`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Refusal {
     #[error("this machine was revoked (`updraft revoke`)")]

@@ -14,6 +14,7 @@ use crate::time::UtcTime;
 
 /// The latest state of an install: begun, installed, failed or rolled back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum InstallOutcome {
     /// The release is unpacked, and the node is about to switch to it.
@@ -36,6 +37,7 @@ impl InstallOutcome {
 
 /// A report on one install of a product.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct InstallReport {
     /// A random number that distinguishes this install from others of the same release.
     pub number: u64,
@@ -60,6 +62,7 @@ impl InstallReport {
 /// The result of a release on one machine: the last attempt to install it that has ended. A retry changes the result
 /// only when it ends.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct InstallResult {
     #[serde(deserialize_with = "version_from_json")]
     pub version: Version,
@@ -78,6 +81,7 @@ pub struct InstallResult {
 
 /// The reason why a release that has been started does not work now.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct HealthFault {
     /// The node's message, at most [`MAX_OUTCOME_TEXT_BYTES`] long.
     pub reason: String,
@@ -90,6 +94,7 @@ pub struct HealthFault {
 
 /// The last lines that a failed check, step or service has printed: at most [`MAX_OUTPUT_BYTES`] of printable text.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(from = "String")]
 pub struct FailureOutput(Box<str>);
 

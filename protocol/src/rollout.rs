@@ -75,6 +75,7 @@ pub enum PolicyError {
 
 /// The policy of a channel: one small signed file.
 #[derive(Debug, Clone, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ChannelPolicy {
     /// The releases that the channel offers, oldest version first; at most [`MAX_OFFERS`].
@@ -130,6 +131,7 @@ pub struct ChannelPolicy {
 
 /// The pause of a channel.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ChannelPause {
     /// Time at which the clock of the stages stopped.
     pub since: UtcTime,
@@ -140,6 +142,7 @@ pub struct ChannelPause {
 
 /// The condition on which the next stage of a rollout opens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum AdvanceMode {
     /// The stage before has succeeded, and its soak time has passed since.
@@ -153,6 +156,7 @@ crate::display_as_in_json!(AdvanceMode);
 
 /// The fate of an offer that has left the list. Decides whether a rollback may return to its release.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum PastOffer {
     Good,
@@ -167,6 +171,7 @@ pub enum PastOffer {
 /// A group for rolling updates: machines of which only some may install at once, such as those behind one load
 /// balancer.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RollingGroup {
     /// The key of the label that defines the group. All machines with the label `key=value` belong to the group,
     /// whichever products they install.

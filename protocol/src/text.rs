@@ -42,7 +42,37 @@ macro_rules! json_as_text {
                 text.parse().map_err(serde::de::Error::custom)
             }
         }
+
+        $crate::schema_as_text!($name);
     )+ };
+}
+
+/// Describes a type as a string in JSON Schemas.
+#[cfg(feature = "schema")]
+#[macro_export]
+macro_rules! schema_as_text {
+    ($name:ty) => {
+        impl $crate::schemars::JsonSchema for $name {
+            fn inline_schema() -> bool {
+                true
+            }
+
+            fn schema_name() -> std::borrow::Cow<'static, str> {
+                stringify!($name).into()
+            }
+
+            fn json_schema(generator: &mut $crate::schemars::SchemaGenerator) -> $crate::schemars::Schema {
+                generator.subschema_for::<String>()
+            }
+        }
+    };
+}
+
+/// Does nothing: only tests have JSON Schemas.
+#[cfg(not(feature = "schema"))]
+#[macro_export]
+macro_rules! schema_as_text {
+    ($name:ty) => {};
 }
 
 /// Implements `Display` for the given enums, so that each variant prints as its name in JSON.

@@ -19,6 +19,7 @@ use crate::platform::access;
 
 /// A request to publish a release. The field comments are the help of `updraft publish`.
 #[derive(Debug, Clone, PartialEq, Eq, Args, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub struct PublishRequest {

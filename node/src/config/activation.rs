@@ -101,6 +101,7 @@ fn units_value(units: &[String]) -> Value {
 
 /// A program and its arguments.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(try_from = "Vec<String>")]
 pub(super) struct CommandLine(pub(super) Vec<String>);
 
@@ -120,6 +121,7 @@ impl TryFrom<Vec<String>> for CommandLine {
 
 /// The health check of a subscription, as written in the configuration file: `health = {...}`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(super) struct HealthTable {
     command: Option<CommandLine>,
@@ -136,6 +138,7 @@ pub(super) struct HealthTable {
 
 /// The release steps of a subscription: `steps = {...}`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub(super) struct StepsTable {
     unit: Option<UnitName>,
@@ -168,6 +171,7 @@ impl StepsTable {
 
 /// The pre-install hook: `ask = {...}`, or `[subscriptions.ask]`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(super) struct HookTable {
     command: CommandLine,

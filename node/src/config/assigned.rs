@@ -20,7 +20,7 @@ const PLACEHOLDER: &str = "{product}";
 const SERVICE_SUFFIX: &str = "@{product}.service";
 /// Subscription keys that `[assigned]` must not have. `activate` is among them because a process that it starts could
 /// not be stopped on uninstall.
-const FORBIDDEN_KEYS: [&str; 4] = ["product", "channel", "serve", "activate"];
+pub(super) const FORBIDDEN_KEYS: [&str; 4] = ["product", "channel", "serve", "activate"];
 
 /// The `[assigned]` table: the subscription template for assigned products.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

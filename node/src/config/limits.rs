@@ -36,10 +36,12 @@ const MAX_BUDGET_PERCENT: u32 = 1_000_000;
 
 /// One `[[limit_windows]]` table: a time window with lower rate limits.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(try_from = "LimitTable", into = "LimitTable")]
 pub(crate) struct LimitWindow(pub TimeWindow);
 
 #[derive(Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 struct LimitTable {
     days: Option<String>,
@@ -71,10 +73,12 @@ impl From<LimitWindow> for LimitTable {
 
 /// One `[[maintenance_windows]]` table: a time window in which installs may begin.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(try_from = "HoursTable", into = "HoursTable")]
 pub(crate) struct MaintenanceWindow(pub TimeWindow);
 
 #[derive(Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 struct HoursTable {
     days: Option<String>,

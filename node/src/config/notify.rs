@@ -9,6 +9,7 @@ use super::activation::CommandLine;
 
 /// A recipient of alarms.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(try_from = "NotifyTable", into = "NotifyTable")]
 pub enum NotifyTarget {
     /// A program and its arguments.
@@ -18,6 +19,7 @@ pub enum NotifyTarget {
 }
 
 #[derive(Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 struct NotifyTable {
     #[serde(skip_serializing_if = "Option::is_none")]

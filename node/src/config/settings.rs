@@ -37,6 +37,7 @@ pub(crate) const APPLIED_AT_RUNTIME: [&str; 11] = [
 
 /// The settings from one source, either flags or the configuration file. A field is `None` if the source omits it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ConfigLayer {
     /// The data directory, which holds the configuration file.

@@ -14,6 +14,7 @@ use crate::engine::io::ActivationSettings;
 
 /// A product that this node follows.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(into = "SubscriptionTable"))]
 #[serde(try_from = "SubscriptionTable")]
 pub struct SubscriptionConfig {
     pub product: Product,
@@ -31,6 +32,7 @@ pub struct SubscriptionConfig {
 
 /// The `platforms` key of a subscription.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(untagged, expecting = "platforms is a list such as [\"windows-x86_64\"], or \"all\"")]
 pub enum MirrorPlatforms {
     /// Only the node's own platform. The default if the subscription has no `platforms` key.
@@ -43,6 +45,7 @@ pub enum MirrorPlatforms {
 
 /// The keyword `"all"` as a value of a subscription's `platforms` key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum AllKeyword {
     All,
@@ -61,6 +64,7 @@ impl MirrorPlatforms {
 
 /// One `[[subscriptions]]` table before validation.
 #[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(super) struct SubscriptionTable {
     pub(super) product: Product,

@@ -6,6 +6,8 @@ use super::settings::APPLIED_AT_RUNTIME;
 use super::*;
 use crate::engine::install::Builds;
 
+mod schema;
+
 fn source(effective: &EffectiveConfig, key: &str) -> SettingSource {
     effective.values.iter().find(|setting| setting.key == key).expect("a setting").source
 }

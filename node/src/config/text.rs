@@ -84,10 +84,12 @@ fn parse_zone(text: &str) -> Result<String, String> {
 /// Limit on how much of each artifact a node uploads, in percent of the artifact's size. Written as a number of copies,
 /// such as `1.2` for 120 %, or as `off` for no limit (`None`).
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(try_from = "NumberOrText")]
 pub(crate) struct EgressBudget(pub Option<u32>);
 
 #[derive(Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(untagged, expecting = "expected a number of copies, such as 1.2, or \"off\"")]
 enum NumberOrText {
     Number(f64),

@@ -13,6 +13,7 @@ use crate::engine::fleet::tally::InstallTally;
 use crate::engine::publish::policy::ChannelChange;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ChannelRequest {
     pub product: Product,
@@ -25,12 +26,14 @@ pub struct ChannelRequest {
 
 /// Response to `updraft channel show`: the policies of channels.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ChannelsView {
     pub schema: Schema,
     pub channels: Vec<ChannelRow>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ChannelRow {
     pub product: Product,
     pub channel: Channel,
@@ -55,6 +58,7 @@ pub struct ChannelRow {
 /// Response to a change of a channel's policy: `updraft assign`, `unassign`, `channel set`, `promote`, `rollback`, `pause`,
 /// `resume`, `advance` and `yank`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ChannelChangeView {
     pub schema: Schema,
     pub channel: ChannelRow,

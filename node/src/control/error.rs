@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::messages::ResponseLine;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[error("{message}")]
 pub struct ErrorBody {
     /// The kind of failure, which determines the command's exit code.
@@ -29,6 +30,7 @@ impl ErrorBody {
 
 /// The kind of a failure. Each maps to an exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum ErrorCode {
     /// The request is invalid.

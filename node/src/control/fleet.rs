@@ -25,6 +25,7 @@ pub(crate) const MAX_LISTED_NODES: u32 = 1_024;
 
 /// A query for the machines that match all filters that are set. The field comments are the help of `updraft fleet`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Args, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct FleetRequest {
     /// List at most N machines
@@ -83,6 +84,7 @@ pub struct FleetRequest {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum FleetOrder {
     /// Machines that need attention first
@@ -104,6 +106,7 @@ pub(crate) fn parse_variant<T: DeserializeOwned>(text: &str) -> Result<T, Error>
 
 /// Response to `updraft fleet`: a summary of the machines, and one page of them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct FleetView {
     pub schema: Schema,
     pub as_of: UtcTime,
@@ -121,6 +124,7 @@ pub struct FleetView {
 
 /// Summary of the nodes that follow one channel.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct FleetChannel {
     pub product: Product,
     pub channel: Channel,
@@ -135,6 +139,7 @@ pub struct FleetChannel {
 
 /// The number of nodes with one version and state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct CountRow {
     /// The version that the counted nodes run. `None` if they run no version that the seed knows.
     pub version: Option<Version>,
@@ -145,6 +150,7 @@ pub struct CountRow {
 
 /// A group of nodes whose update is prevented by the same blocker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ReasonRow {
     pub state: MachineState,
     pub gate: Option<GateName>,
@@ -157,6 +163,7 @@ pub struct ReasonRow {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct PausedRow {
     pub product: Product,
     pub channel: Channel,
@@ -164,6 +171,7 @@ pub struct PausedRow {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct FleetNode {
     pub peer_id: PeerId,
     pub name: Option<Label>,
@@ -195,6 +203,7 @@ pub struct FleetNode {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct FleetProduct {
     pub product: Product,
     pub channel: Channel,

@@ -10,6 +10,7 @@ use super::views::Schema;
 
 /// The node's disk usage by category.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct DiskView {
     pub artifacts_bytes: u64,
     /// Bytes used by unpacked releases.
@@ -24,6 +25,7 @@ pub struct DiskView {
 
 /// Response to `updraft gc`: the artifacts and unpacked releases that were removed or retained.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct GcView {
     pub schema: Schema,
     pub dry_run: bool,
@@ -42,6 +44,7 @@ pub struct GcView {
 
 /// An artifact in the store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct GcArtifact {
     pub sha256: Digest,
     /// The product that the artifact belongs to. `None` if signed metadata does not list the artifact.
@@ -58,6 +61,7 @@ pub struct GcArtifact {
 /// A directory tree in an install directory, as `updraft gc` lists it: an unpacked release, or files left over from
 /// one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct GcTree {
     pub directory: PathBuf,
     pub product: Product,

@@ -19,6 +19,7 @@ use crate::config::web_seed::WebSeedUrl;
 /// A request for a join ticket, with the limits that the ticket should have. A peer creates no ticket: it returns the
 /// one that it enrolled with.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Args, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields)]
 pub struct TicketRequest {
     /// The name of the ticket, such as a customer's name. `fleet` lists machines by this name, and `revoke` accepts it
@@ -146,6 +147,7 @@ pub struct AdmitRequest {
 
 /// The products that everybody may fetch without a ticket.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Args, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct GuestsRequest {
     /// Whether guests get anything.
@@ -170,6 +172,7 @@ impl GuestsRequest {
 
 /// The machines or the ticket to revoke.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Args, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 #[serde(default, deny_unknown_fields)]
 pub struct RevokeRequest {
@@ -205,6 +208,7 @@ pub struct RevokeRequest {
 
 /// A request for an access token, with which a program or a device queries a node over HTTP from another machine.
 #[derive(Debug, Clone, PartialEq, Eq, Args, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct TokenRequest {
     /// The name of the token. A device reports under this name, and `updraft revoke --ticket NAME` revokes the token

@@ -25,8 +25,9 @@ use super::results::{
 use super::views::{HistoryView, PeersView, ReleasesView, StatusView};
 pub use crate::common::publish_request::PublishRequest;
 
-/// The requests of the API. The route and the fields of each are described in `docs/api.md`.
+/// The requests of the API. The comments go into `docs/schemas/openapi.json`; each ends with the response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum ApiRequest {
     /// Queries the node's status. Returns `ApiResponse::Status`.
@@ -108,7 +109,7 @@ pub enum ApiRequest {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         audit: bool,
     },
-    /// Streams events, then returns `ApiResponse::Done`. With `follow`, the stream does not end.
+    /// Streams events. With `follow`, the stream does not end. Returns `ApiResponse::Done`.
     Events {
         #[serde(default)]
         follow: bool,
@@ -199,6 +200,7 @@ fn yes() -> bool {
 
 /// A request to retire releases. The field comments are the help of `updraft retire`.
 #[derive(Debug, Clone, PartialEq, Eq, Args, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct RetireRequest {
     /// The product
@@ -224,6 +226,7 @@ pub struct RetireRequest {
 
 /// A line of a streamed response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum ResponseLine<R> {
     Progress(RequestProgress),
@@ -257,6 +260,7 @@ impl<R: Serialize> ResponseLine<R> {
 
 /// The response to a successful request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(untagged)]
 pub(crate) enum ApiResponse {
     Status(Box<StatusView>),
@@ -287,6 +291,7 @@ pub(crate) enum ApiResponse {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RequestProgress {
     pub phase: ProgressPhase,
     /// A description of what the node is doing or waiting for.
@@ -320,6 +325,7 @@ impl RequestProgress {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum ProgressPhase {
     Waiting,
@@ -344,6 +350,7 @@ pub enum ProgressPhase {
 updraft_protocol::display_as_in_json!(ProgressPhase);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct EventView {
     /// Sequence number, which increases with each event, also across restarts.
     pub seq: u64,

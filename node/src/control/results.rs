@@ -14,6 +14,7 @@ use super::views::Schema;
 
 /// Response to `updraft fetch`: the artifact that was fetched.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct FetchView {
     pub schema: Schema,
     pub product: Product,
@@ -27,6 +28,7 @@ pub struct FetchView {
 
 /// Response to `updraft install` and `updraft rollback`: the versions before and after.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct InstallView {
     pub schema: Schema,
     pub product: Product,
@@ -37,6 +39,7 @@ pub struct InstallView {
 
 /// Response to `updraft verify`: the state of the files of each install of a product.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct VerifyView {
     pub schema: Schema,
     pub product: Product,
@@ -44,6 +47,7 @@ pub(crate) struct VerifyView {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct VerifyRow {
     pub directory: PathBuf,
     pub version: String,
@@ -58,6 +62,7 @@ pub(crate) struct VerifyRow {
 
 /// Response to `updraft notify test`: the targets that accepted the test alarm, and those that failed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct TestAlarmView {
     pub schema: Schema,
     pub accepted: Vec<String>,
@@ -67,6 +72,7 @@ pub(crate) struct TestAlarmView {
 
 /// Response to `updraft hold` and `updraft unhold`: the holds on a product.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct HoldView {
     pub schema: Schema,
     pub product: Product,
@@ -75,6 +81,7 @@ pub(crate) struct HoldView {
 
 /// A hold: an operator's order not to install one version, or any update, in an install directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct HoldRow {
     pub directory: PathBuf,
     /// The held version. `None` if every update is held.
@@ -84,6 +91,7 @@ pub(crate) struct HoldRow {
 
 /// Response to `updraft ticket`: a join ticket and its details.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TicketView {
     pub schema: Schema,
     pub ticket: String,
@@ -100,6 +108,7 @@ pub struct TicketView {
 
 /// Response to `updraft revoke`: the machines and tickets that were revoked.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct RevokeView {
     pub schema: Schema,
     /// The revoked machines that this node knows of.
@@ -112,6 +121,7 @@ pub(crate) struct RevokeView {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct RevokedMachine {
     pub peer_id: PeerId,
     pub name: Option<Label>,
@@ -119,6 +129,7 @@ pub(crate) struct RevokedMachine {
 
 /// A ticket with which no more machines can enrol.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct ClosedTicket {
     pub name: Label,
     /// The replacement ticket, with the same limits. `None` if no replacement is needed, or this node cannot create
@@ -128,6 +139,7 @@ pub(crate) struct ClosedTicket {
 
 /// Response to `updraft token`: a new access token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct TokenView {
     pub schema: Schema,
     pub name: Label,
@@ -136,6 +148,7 @@ pub(crate) struct TokenView {
 
 /// Response to `updraft guests`: whether the repository admits guests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct GuestsView {
     pub schema: Schema,
     /// Whether guests are admitted: everybody may fetch, without a ticket.
@@ -144,6 +157,7 @@ pub(crate) struct GuestsView {
 
 /// Response to `updraft publish`: the release that was published.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct PublishView {
     pub schema: Schema,
     pub product: Product,
@@ -175,6 +189,7 @@ pub struct PublishView {
 
 /// A binary patch from an earlier version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct PatchRow {
     pub from: String,
     pub size_bytes: u64,
@@ -182,6 +197,7 @@ pub struct PatchRow {
 
 /// Response to `updraft retire`: the versions that were removed from the release list.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct RetireView {
     pub schema: Schema,
     pub product: Product,
@@ -195,6 +211,7 @@ pub(crate) struct RetireView {
 
 /// Response to `updraft root apply` and `updraft targets apply`: the roles whose new metadata was applied.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct ApplyView {
     pub schema: Schema,
     pub roles: Vec<AppliedRole>,
@@ -204,6 +221,7 @@ pub(crate) struct ApplyView {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct AppliedRole {
     pub role: RoleName,
     pub version: u64,

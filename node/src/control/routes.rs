@@ -1,6 +1,6 @@
 //! The HTTP route of each [`ApiRequest`]: `GET /v1/status?explain=true`, or `POST /v1/hold` with a JSON body.
 //!
-//! The path is the name of the request. Its fields are the query or the body. `docs/api.md` describes them all.
+//! The path is the name of the request. Its fields are the query or the body. `docs/schemas/openapi.json` has all.
 
 use axum::http::StatusCode;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};

@@ -1,5 +1,4 @@
-//! Checks `docs/api.md` against the code: every route and field is documented, and its JSON is exactly what a node
-//! writes.
+//! Checks the JSON in `docs/api.md` against the code, and has sample responses for other tests.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -8,18 +7,15 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::channels::{ChannelChangeView, ChannelRequest, ChannelsView};
+use super::channels::ChannelRequest;
 use super::error::{ApiRejection, ErrorBody, ErrorCode};
 use super::fleet::FleetView;
-use super::gc::GcView;
 use super::messages::{ApiRequest, ResponseLine};
-use super::results::{
-    ApplyView, FetchView, GuestsView, HoldView, InstallView, PublishView, RetireView, RevokeView, TestAlarmView,
-    TicketView, TokenView, VerifyView,
-};
-use super::routes::{ROUTES, decode};
-use super::views::{EquivocationView, GateView, HistoryView, PeersView, ReleasesView, StatusView};
-use crate::engine::publish::policy::ChannelChange;
+use super::results::RevokeView;
+use super::routes::ROUTES;
+use super::views::{EquivocationView, PeersView, StatusView};
+
+mod schema;
 
 /// The text below a heading of `docs/api.md`.
 fn section(heading: &str) -> String {
@@ -40,87 +36,52 @@ fn expected_names(error: &str) -> BTreeSet<&str> {
     error.split('`').skip(3).step_by(2).collect()
 }
 
-/// Parses the JSON block with this number. Fails unless a node writes exactly this JSON.
-fn shown<V: Serialize + DeserializeOwned>(heading: &str, number: usize) -> V {
+fn json_block(heading: &str, number: usize) -> String {
     let section = section(heading);
     let block = section.split("```json\n").nth(number + 1).and_then(|rest| rest.split("\n```").next());
-    let block = block.unwrap_or_else(|| panic!("{heading} shows too little JSON"));
-    let view = serde_json::from_str(block).unwrap_or_else(|error| panic!("{heading}: {error} in\n{block}"));
+    block.unwrap_or_else(|| panic!("{heading} shows too little JSON")).to_owned()
+}
+
+/// Parses the JSON block with this number. Fails unless a node writes exactly this JSON.
+fn shown<V: Serialize + DeserializeOwned>(heading: &str, number: usize) -> V {
+    let block = json_block(heading, number);
+    let view = serde_json::from_str(&block).unwrap_or_else(|error| panic!("{heading}: {error} in\n{block}"));
     let written = serde_json::to_string_pretty(&view).expect("serializable");
     assert!(written == block, "docs/api.md must show this under {heading}:\n{written}");
     view
 }
 
+fn sample<V: DeserializeOwned>(name: &str) -> V {
+    let mut samples: Value = serde_json::from_str(include_str!("tests/samples.json")).expect("JSON");
+    serde_json::from_value(samples[name].take()).unwrap_or_else(|error| panic!("{name} in samples.json: {error}"))
+}
+
 /// A status with something in every field but one that would be an alarm.
 pub(crate) fn sample_status() -> StatusView {
-    shown("GET /v1/status", 0)
+    sample("StatusView")
 }
 
 pub(crate) fn sample_equivocation() -> EquivocationView {
-    shown("GET /v1/status", 2)
+    sample("EquivocationView")
 }
 
 pub(crate) fn sample_fleet() -> FleetView {
-    shown("GET /v1/fleet", 0)
+    sample("FleetView")
 }
 
 pub(crate) fn sample_revocation() -> RevokeView {
-    shown("POST /v1/revoke", 0)
+    sample("RevokeView")
 }
 
 #[test]
-fn responses_are_documented_as_they_are() {
-    sample_status();
-    shown::<Vec<GateView>>("GET /v1/status", 1);
-    sample_equivocation();
-    shown::<super::failover::FailoverView>("GET /v1/status", 3);
-    shown::<PeersView>("GET /v1/peers", 0);
-    shown::<ReleasesView>("GET /v1/releases", 0);
-    shown::<ChannelsView>("GET /v1/channels", 0);
-    shown::<HistoryView>("GET /v1/history", 0);
-    sample_fleet();
-    shown::<FetchView>("POST /v1/fetch", 0);
-    shown::<InstallView>("POST /v1/install", 0);
-    shown::<HoldView>("POST /v1/hold", 0);
-    shown::<VerifyView>("POST /v1/verify", 0);
-    shown::<TestAlarmView>("POST /v1/test_alarm", 0);
-    shown::<GcView>("POST /v1/gc", 0);
-    shown::<TicketView>("POST /v1/ticket", 0);
-    sample_revocation();
-    shown::<TokenView>("POST /v1/token", 0);
-    shown::<GuestsView>("POST /v1/guests", 0);
-    shown::<PublishView>("POST /v1/publish", 0);
-    shown::<ChannelChangeView>("POST /v1/change_channel", 0);
-    shown::<RetireView>("POST /v1/retire", 0);
-    shown::<ApplyView>("POST /v1/apply", 0);
-}
-
-#[test]
-fn every_route_and_field_is_documented() {
+fn every_request_has_a_route() {
     let unknown = serde_json::from_str::<ApiRequest>(r#"{"-":{}}"#).expect_err("unknown").to_string();
     assert_eq!(expected_names(&unknown), ROUTES.iter().map(|(_, name)| *name).collect());
-    for (method, name) in ROUTES {
-        let heading = format!("{method} /v1/{name}");
-        let section = section(&heading);
-        assert!(section.contains("Answer:"), "{heading} does not show its answer");
-        let query = if method == "GET" { "?-=" } else { "" };
-        let unknown = decode(method, &format!("/v1/{name}{query}"), br#"{"-":0}"#).expect_err("unknown").error.message;
-        assert_eq!(first_column(&section).collect::<BTreeSet<_>>(), expected_names(&unknown), "{heading}");
-    }
 }
 
 #[test]
-fn changes_of_a_channel_are_documented_as_they_are() {
-    let heading = "Changes of a channel";
-    shown::<ChannelRequest>(heading, 0);
-    let unknown = serde_json::from_str::<ChannelChange>(r#"{"-":{}}"#).expect_err("unknown").to_string();
-    let section = section(heading);
-    let names = first_column(&section).filter_map(|change| change.split('"').nth(1));
-    assert_eq!(names.collect::<BTreeSet<_>>(), expected_names(&unknown));
-    for change in first_column(&section).filter(|change| !change.contains("...")) {
-        let read: ChannelChange = serde_json::from_str(change).expect("a change");
-        assert_eq!(serde_json::to_string(&read).expect("serializable"), change);
-    }
+fn the_documented_change_of_a_channel_is_a_request() {
+    serde_json::from_str::<ChannelRequest>(&json_block("Changes of a channel", 0)).expect("a request");
 }
 
 #[test]

@@ -16,6 +16,7 @@ pub(crate) fn format_copies(bytes: u64, size_bytes: u64) -> String {
 
 /// The rate limits that apply now.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct LimitsView {
     pub upload: EffectiveLimit,
     pub download: EffectiveLimit,
@@ -27,6 +28,7 @@ pub struct LimitsView {
 
 /// Traffic since the node started. The counters cover block payloads unless stated otherwise.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TrafficView {
     /// Bytes of requested blocks that were received. When a piece is complete, its bytes are also added to
     /// `bytes_duplicate`, `bytes_rejected` or one of the `bytes_from_*` fields.
@@ -60,6 +62,7 @@ pub struct TrafficView {
 
 /// The traffic of a node since it was set up, over all restarts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct LifetimeView {
     pub since: UtcTime,
     pub bytes_from_seed: u64,
@@ -92,6 +95,7 @@ impl LifetimeView {
 
 /// The combined traffic of a release's builds and patches.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ReleaseTraffic {
     pub product: Product,
     pub version: String,
@@ -100,6 +104,7 @@ pub struct ReleaseTraffic {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TrafficTotals {
     /// The number of machines that began to install the release. Only a seed knows this number.
     pub installs: u64,
@@ -111,6 +116,7 @@ pub struct TrafficTotals {
 
 /// The traffic of one artifact since the node started.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ArtifactView {
     pub sha256: Digest,
     /// The product that the artifact belongs to. `None` if no release in the current metadata uses the artifact.
@@ -145,6 +151,7 @@ pub struct ArtifactView {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct SourceRow {
     /// The peer id, or the URL of a web seed.
     pub peer_id: String,

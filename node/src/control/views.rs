@@ -1,7 +1,7 @@
 //! Responses about the state of a node, and the `--json` output of the commands that show them.
 //!
 //! Scripts read this JSON. A field may be added. To rename a field or change its unit, raise the schema. An unknown
-//! value is `null`, and never left out. `docs/api.md` shows each response.
+//! value is `null`, and never left out. The comments go into `docs/schemas/openapi.json`.
 
 use std::path::PathBuf;
 
@@ -55,6 +55,7 @@ fn if_known<'de, D: Deserializer<'de>, T: DeserializeOwned + Default>(deserializ
 
 /// Response to `updraft status`: the overall state of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct StatusView {
     pub schema: Schema,
     pub role: NodeRole,
@@ -97,6 +98,7 @@ pub struct StatusView {
 
 /// The node's reachability for other peers (NAT traversal).
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ReachabilityView {
     #[serde(deserialize_with = "if_known")]
     pub state: Reachability,
@@ -113,6 +115,7 @@ pub struct ReachabilityView {
 
 /// The clock of the machine, compared with the times in signed metadata.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ClockView {
     /// Whether the clock is trusted. While it is not, nothing is installed and a seed does not sign.
     pub trusted: bool,
@@ -123,6 +126,7 @@ pub struct ClockView {
 
 /// A seed's ability to sign metadata: the state, and the reason for it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct SigningView {
     pub state: SigningState,
     pub reason: Option<String>,
@@ -130,6 +134,7 @@ pub struct SigningView {
 
 /// Whether a seed can sign metadata.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum SigningState {
     Ready,
@@ -141,6 +146,7 @@ pub enum SigningState {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RepositoryView {
     /// The repository's id: the SHA-256 of the signed part of root version 1.
     pub id: Digest,
@@ -157,6 +163,7 @@ pub struct RepositoryView {
 
 /// Two files of one role that contradict each other, both with valid signatures.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct EquivocationView {
     pub role: String,
     pub versions: [u64; 2],
@@ -167,6 +174,7 @@ pub struct EquivocationView {
 
 /// The newest metadata that the node has verified.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct HeadView {
     pub timestamp_version: u64,
     pub signed_at: UtcTime,
@@ -178,6 +186,7 @@ pub struct HeadView {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct SubscriptionView {
     pub product: Product,
     pub channel: Channel,
@@ -198,6 +207,7 @@ pub struct SubscriptionView {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TransferProgress {
     pub bytes_done: u64,
     pub bytes_total: u64,
@@ -211,6 +221,7 @@ pub struct TransferProgress {
 
 /// A condition for an install.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct GateView {
     /// The name of the gate, such as `rollout`, `window` or `machine`.
     pub gate: String,
@@ -221,6 +232,7 @@ pub struct GateView {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum GateVerdict {
     Open,
@@ -233,6 +245,7 @@ pub enum GateVerdict {
 
 /// Response to `updraft peers`: the connected and the banned peers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct PeersView {
     pub schema: Schema,
     pub peers: Vec<PeerRow>,
@@ -241,6 +254,7 @@ pub struct PeersView {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct PeerRow {
     pub peer_id: PeerId,
     /// The address of the connection, then the listen addresses that the peer advertises.
@@ -265,6 +279,7 @@ pub struct PeerRow {
 
 /// Response to `updraft releases`: the releases that the node knows.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ReleasesView {
     pub schema: Schema,
     /// Sorted by product, the newest version first.
@@ -272,6 +287,7 @@ pub struct ReleasesView {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ReleaseRow {
     pub product: Product,
     pub version: String,
@@ -298,6 +314,7 @@ pub struct ReleaseRow {
 
 /// Response to `updraft history`: entries of the node's history.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct HistoryView {
     pub schema: Schema,
     pub entries: Vec<HistoryRow>,

@@ -10,6 +10,7 @@ const MAX_SILENCE_S: u64 = 30 * 86_400;
 
 /// The failure rate at which a rollout is halted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct HaltThreshold {
     /// Percentage of failed nodes at which the rollout halts, 1 to 100. Counted among the nodes that finished the
     /// install or stopped reporting.

@@ -31,6 +31,7 @@ const EPOCH: UtcTime = UtcTime::EPOCH;
 
 /// The fields with which 0.1.0 points a channel to one release, in its file and in responses of the local API.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ReleasePointer {
     #[serde(skip_serializing_if = "is_default", deserialize_with = "optional_version_from_json")]
@@ -60,6 +61,7 @@ pub struct ReleasePointer {
 
 /// The times from which shares of the machines may install.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 struct TimedRollout {
     start: UtcTime,
     /// If empty, all machines may install from `start`.
@@ -70,6 +72,7 @@ struct TimedRollout {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 struct PercentStage {
     percent: u8,
     at: UtcTime,
@@ -77,6 +80,7 @@ struct PercentStage {
 
 /// A stage for the machines with the label `key=value`, from the time `at`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct LabelStage {
     pub key: Label,
     pub value: Label,

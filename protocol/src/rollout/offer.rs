@@ -15,6 +15,7 @@ use crate::time::UtcTime;
 
 /// One release on a channel, and the progress of its rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Offer {
     #[serde(deserialize_with = "version_from_json")]
     pub version: Version,
@@ -45,6 +46,7 @@ pub struct Offer {
 
 /// One stage of a rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RolloutStage {
     pub to: StageTarget,
     /// Seconds from the first success of the stage before (its soak time) until this stage opens. For the first stage,

@@ -32,6 +32,7 @@ pub struct InvalidRoleName {
 
 /// The name of a role: one of the four top-level roles, or a delegated targets role.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(try_from = "String")]
 pub struct RoleName(String);
 

@@ -2,6 +2,7 @@
 
 pub mod object_store;
 pub mod relay;
+pub mod schemas;
 pub mod small_disk;
 
 use std::fs::{self, File};

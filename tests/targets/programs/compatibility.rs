@@ -19,7 +19,7 @@ use updraft::control::views::StatusView;
 use updraft_protocol::ticket::Ticket;
 use updraft_tests::cluster::has_installed;
 use updraft_tests::http;
-use updraft_tests::process::{ChildProcess, plain, print_note, spawn, until, write};
+use updraft_tests::process::{ChildProcess, plain, print_note, run_to_end, spawn, until, write};
 use updraft_tests::self_update::until_status;
 
 use crate::PROGRAM;
@@ -233,4 +233,12 @@ fn every_setting_means_what_it_meant() {
             assert!(lost.is_empty(), "{}: {lost:#?}", recording.display());
         }
     }
+}
+
+#[test]
+fn the_schemas_describe_what_was_recorded() {
+    let Some(clients) = crate::clients::clients("validators/openapi_spec_validator") else { return };
+    let mut command = Command::new("python3");
+    command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/targets/schemas.py")).args(recordings());
+    run_to_end(command.env("PYTHONPATH", clients.join("validators")), "the validators").succeeded();
 }

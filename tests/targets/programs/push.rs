@@ -281,7 +281,10 @@ fn a_push_without_a_key_prints_what_to_do() {
     let source = bed.source("1.0.0", 1_000);
     let arguments = ["publish", plain(&source), "--product", "app", "--version", "1.0.0", "--channel", "beta"];
     let ended = bed.seed.run(arguments).failed(1, "releases-app");
-    assert!(ended.stderr.contains("with --key FILE, here or on the machine that has it"), "{ended:#?}");
+    assert!(
+        ended.stderr.contains("with --key FILE or --signer PROGRAM, here or on the machine that has it"),
+        "{ended:#?}"
+    );
     // A key that is not the publisher's: the error names the one that is needed.
     let other = bed.path("other");
     PROGRAM.run(&other, ["init", "--product", "app"]).succeeded();

@@ -1,4 +1,4 @@
-//! Keys that are programs (`--signer`): the signers of the documentation with the real SoftHSM, Vault and cosign, and
+//! Keys that are programs (`--signer`): the signers of the documentation with the real programs behind them, and
 //! signers that misbehave.
 
 use std::fs;
@@ -19,10 +19,10 @@ const PAGE: &str = include_str!("../../../docs/how-to/keep-keys-in-hardware.md")
 const CI_PAGE: &str = include_str!("../../../docs/how-to/publish-from-ci.md");
 
 /// A signer with an ed25519 key in a file.
-const OPENSSL_SIGNER: &str = r#"case $1 in
+const OPENSSL_SIGNER: &str = r"case $1 in
 public) openssl pkey -in key.pem -pubout ;;
 sign) cat >message && openssl pkeyutl -sign -rawin -inkey key.pem -in message ;;
-esac"#;
+esac";
 
 /// The block of bash on a page that contains `part`.
 pub(super) fn block<'a>(page: &'a str, part: &str) -> &'a str {

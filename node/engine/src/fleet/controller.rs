@@ -24,6 +24,7 @@ const ENOUGH_CANARIES: u64 = 5;
 
 /// The state of an offer's rollout, and what its next stage waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case", tag = "state")]
 pub enum OfferCondition {
     Yanked,

@@ -20,6 +20,7 @@ pub(crate) const MAX_NAMED_MACHINES: usize = 10;
 
 /// The effect of a change on one machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum MachineEffect {
     Installs,
@@ -45,6 +46,7 @@ pub enum MachineEffect {
 
 /// The machines on which a change has the same effect.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct AffectedMachines {
     pub machines: u64,
     /// The names of the first few.

@@ -22,6 +22,7 @@ pub(crate) const MAX_UNSEEN_S: i64 = 25 * 60 * 60;
 
 /// The state of a machine, in one word. States in which a person must act come first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum MachineState {
     /// The release that runs fails its health check, also after a rollback to it.
@@ -48,6 +49,7 @@ updraft_protocol::display_as_in_json!(MachineState);
 
 /// The state of a machine, with its cause. Counting and searching use `T = &str`, to avoid copying the reason.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct MachineStatus<T = String> {
     pub state: MachineState,
     /// The closed gate that keeps the machine from installing, if any.

@@ -13,6 +13,7 @@ use crate::publish::policy::{DEFAULT_HALT, target_text};
 
 /// The health of a channel, in one word. The first that applies holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum ChannelHealth {
     /// The newest release that is not yanked is halted.
@@ -38,6 +39,7 @@ updraft_protocol::display_as_in_json!(ChannelHealth);
 
 /// The rollouts of a channel.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RolloutSummary {
     pub health: ChannelHealth,
     /// The version of the newest good offer.
@@ -50,6 +52,7 @@ pub struct RolloutSummary {
 
 /// The rollout of one offer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct OfferSummary {
     pub version: Version,
     #[serde(flatten)]
@@ -61,6 +64,7 @@ pub struct OfferSummary {
 
 /// One stage of a rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct StageSummary {
     pub to: StageTarget,
     pub state: StageState,
@@ -74,6 +78,7 @@ pub struct StageSummary {
 
 /// The progress of one stage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum StageState {
     /// The stage is open, and has had its success, or the next one has opened without.
@@ -86,6 +91,7 @@ updraft_protocol::display_as_in_json!(StageState);
 
 /// The machines of one stage. Each machine belongs to the earliest stage that matches it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct StageCounts {
     /// The machines that have a result, or are expected to install.
     pub machines: u64,

@@ -177,6 +177,7 @@ impl OfferTally {
 
 /// The results of a release on all machines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct InstallTally {
     /// Number of machines on which the release has succeeded.
     pub installed: u64,

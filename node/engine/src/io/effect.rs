@@ -228,6 +228,7 @@ impl From<SwarmEffect> for Effect {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct PeerBan {
     #[serde(rename = "peer_id")]
     pub peer: PeerId,

@@ -24,6 +24,7 @@ pub struct NodeEvent {
 
 /// An entry of `updraft history`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct HistoryRow {
     pub at: UtcTime,
     /// The name of an [`EventKind`], or of a kind that only later versions of Updraft know.

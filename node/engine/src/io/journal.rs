@@ -155,6 +155,7 @@ impl AttemptOutcome {
 
 /// The state of an install. The journal and the JSON output use the same name for each state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum InstallState {
     /// There is nothing to do, or a gate is closed. Next: `Fetching`.

@@ -20,6 +20,7 @@ const MAX_FAILED_IPS: usize = 3;
 
 /// Reachability of a node from other networks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Reachability {
     /// Reachability is unknown, because the node has not yet met peers of other networks.

@@ -35,6 +35,7 @@ const SHORT_HEAD_AGE_S: u64 = 7 * 3_600;
 
 /// A new value of an optional setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum SettingUpdate<T> {
     /// Removes the setting.
@@ -53,6 +54,7 @@ impl<T> SettingUpdate<T> {
 
 /// A change of a channel's policy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum ChannelChange {
     /// Changes the settings that are given.
@@ -103,6 +105,7 @@ pub enum ChannelChange {
 
 /// New values for a policy. Those that are `None` stay.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct ChannelSettings {
     /// The release to offer, or the offer that `rollout` is for.

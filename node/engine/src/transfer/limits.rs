@@ -20,6 +20,7 @@ enum TrafficDirection {
 /// The rate limit in effect for uploads or for downloads, with the setting that causes it and the time at which it
 /// ends.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct EffectiveLimit {
     /// The limit. 0 pauses the traffic, and `None` means no limit.
     pub bytes_per_second: Option<u64>,

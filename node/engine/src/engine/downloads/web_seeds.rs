@@ -60,6 +60,7 @@ impl WebSeed {
 
 /// The status of one web seed, for display.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct WebSeedView {
     /// Base URL of the web seed.
     pub url: String,

@@ -32,6 +32,7 @@ impl Gate {
 
 /// A condition on installing a release.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum GateName {
     /// The channel exists and names a release.
@@ -119,6 +120,7 @@ impl GateName {
 
 /// The party that can open a closed gate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum OpenedBy {
     /// The gate opens by itself.

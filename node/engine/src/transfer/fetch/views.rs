@@ -49,6 +49,7 @@ pub struct TransferView {
 
 /// Traffic statistics of the connection to one neighbour. Byte counts cover blocks only.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct LinkView {
     pub rate_in_bytes_per_second: u64,
     pub rate_out_bytes_per_second: u64,
@@ -68,6 +69,7 @@ pub struct LinkView {
 
 /// A peer's progress with an artifact.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct PeerArtifact {
     pub artifact: Digest,
     pub pieces_have: u32,
