@@ -49,6 +49,7 @@ mod recover;
 mod release_spec;
 mod releases;
 mod reload;
+mod remote;
 mod run_node;
 mod seed;
 mod setup;
@@ -93,6 +94,9 @@ pub(crate) struct GlobalArgs {
     /// Log more to stderr (or set `UPDRAFT_LOG` to a filter such as `updraft=debug`)
     #[arg(long, short, global = true, help_heading = GLOBAL_HEADING)]
     pub verbose: bool,
+    /// The seed of a command's `--join`.
+    #[arg(skip)]
+    pub seed: Option<std::sync::Arc<remote::RemoteSeed>>,
 }
 
 impl GlobalArgs {
@@ -151,8 +155,12 @@ pub(crate) enum CliCommand {
     /// List connected peers with their artifacts and transfer rates
     Peers(peers::PeersArgs),
     /// Manage channels: staged rollout, rolling update, promote, pause, roll back, yank (at a seed, running or not)
-    #[command(subcommand)]
-    Channel(channel::ChannelCommand),
+    Channel {
+        #[command(subcommand)]
+        command: channel::ChannelCommand,
+        #[command(flatten)]
+        join: remote::JoinFlag,
+    },
     /// Deploy a product to the machines with a label (at a seed, running or not)
     Assign(channel::AssignArgs),
     /// Stop and uninstall an assigned product (at a seed, running or not)
@@ -276,11 +284,11 @@ fn dispatch(cli: Cli, output: &mut Output) -> Result<ExitCode, CommandError> {
         CliCommand::Retire(args) => publish::retire(args, &global, output),
         CliCommand::Status(args) => status::run(&args, &global, output),
         CliCommand::Peers(args) => peers::run(args, &global, output),
-        CliCommand::Channel(command) => channel::run(command, &global, output),
+        CliCommand::Channel { command, join } => channel::run(command, &join.connect(global)?, output),
         CliCommand::Assign(args) => channel::assign(args, &global, output),
         CliCommand::Unassign(args) => channel::unassign(args, &global, output),
-        CliCommand::Fleet(args) => fleet::run(&args, &global, output),
-        CliCommand::Dashboard(args) => dashboard::run(&args, &global, output),
+        CliCommand::Fleet(args) => fleet::run(&args, &args.join.connect(global)?, output),
+        CliCommand::Dashboard(args) => dashboard::run(&args, &args.join.connect(global)?, output),
         CliCommand::Notify(command) => notify::run(command, &global, output),
         CliCommand::Clock(command) => trust::trust_clock(command, &global, output),
         CliCommand::Metadata(command) => trust::trust_metadata(command, &global, output),
@@ -293,7 +301,7 @@ fn dispatch(cli: Cli, output: &mut Output) -> Result<ExitCode, CommandError> {
         CliCommand::Hold(args) => install::hold(args, &global, output),
         CliCommand::Unhold(args) => install::unhold(args, &global, output),
         CliCommand::Launch(args) => launch::run(&args, &global, output),
-        CliCommand::History(args) => history::run(args, &global, output),
+        CliCommand::History(args) => history::run(&args, &args.join.connect(global)?, output),
         CliCommand::Events(args) => events::run(&args, &global, output),
         CliCommand::Key(command) => key::run(command, &global, output),
         CliCommand::Recover(args) => recover::run(args, &global, output),

@@ -99,6 +99,7 @@ struct Runtime {
     actor: Arc<Actor>,
     /// The number of installs and rollbacks that operators have requested.
     request_count: u64,
+    remote_calls: api::remote::RemoteCalls,
     expiry: alarms::NextExpiryCheck,
     disk: usage::DiskUsage,
     lifetime: traffic::LifetimeTraffic,
@@ -276,6 +277,7 @@ impl Runtime {
 
     /// Passes an input to the engine and applies its effects.
     async fn input(&mut self, input: Input) {
+        let Some(input) = self.intercept_remote(input).await else { return };
         if let Input::Swarm(SwarmInput::Control {
             peer: from,
             message: ControlMessage::ArtifactKey { artifact, key, voucher },

@@ -71,6 +71,7 @@ impl MemberRole {
 
 /// The say that the holder of a ticket has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum TicketRole {
     /// A machine of the operator's own fleet. It votes on rollouts, and takes turns.
@@ -156,6 +157,11 @@ impl TicketClaims {
         let with_channels =
             |product: Product| (product.clone(), self.channels.get(&product).cloned().unwrap_or_default());
         Entitlement::Only(self.products.iter().cloned().chain([own_product()]).map(with_channels).collect())
+    }
+
+    /// Whether these claims name a channel, its whole product, or all products.
+    pub fn covers_channel(&self, product: &Product, channel: &Channel) -> bool {
+        self.covers(product) && self.channels.get(product).is_none_or(|channels| channels.contains(channel))
     }
 
     /// Whether these claims name a product, or all.

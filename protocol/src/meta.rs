@@ -72,6 +72,9 @@ pub enum MetaFile {
     },
     /// A push instead of a file: requests that the receiver fetch a role from the sender and publish it.
     Push(PushRequest),
+    /// An operator's request to a seed instead of a file: a request of the local API, as JSON. The response is a file
+    /// with `{"Ok": RESPONSE}` or `{"Err": ERROR}`.
+    Api(String),
 }
 
 /// A request for one file of one repository.
@@ -136,7 +139,7 @@ impl MetaRequest {
         let max = match &self.file {
             MetaFile::Head => MAX_HEAD_BYTES as u64,
             MetaFile::Root { .. } => MAX_ROOT_BYTES,
-            MetaFile::Role { .. } => MAX_TARGETS_BYTES,
+            MetaFile::Role { .. } | MetaFile::Api(_) => MAX_TARGETS_BYTES,
             MetaFile::Target { .. } => MAX_CHANNEL_FILE_BYTES,
             MetaFile::Manifest { .. } => MAX_MANIFEST_BYTES,
             MetaFile::Evidence { .. } => MAX_EVIDENCE_BYTES as u64,

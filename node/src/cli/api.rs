@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use updraft_protocol::time::UtcTime;
 use updraft_protocol::key::SharedSigner;
+use updraft_protocol::time::UtcTime;
 
+use super::GlobalArgs;
 use super::error::CommandError;
 use super::output::Output;
 use super::progress::ProgressDisplay;
@@ -53,6 +54,30 @@ pub(crate) fn call<R: DeserializeOwned>(
     output: &mut Output,
 ) -> Result<R, CommandError> {
     Ok(decode(call_with(ApiClient::connect(data_dir)?, request, Vec::new(), output)?)?)
+}
+
+/// Sends a request to the seed of `--join`, or else like [`call`].
+pub(super) fn call_seed<R: DeserializeOwned>(
+    global: &GlobalArgs,
+    request: &ApiRequest,
+    output: &mut Output,
+) -> Result<R, CommandError> {
+    match &global.seed {
+        Some(seed) => Ok(decode(seed.call(request)?)?),
+        None => call(&global.data_dir()?, request, output),
+    }
+}
+
+/// Sends a request to the seed of `--join`, or else like [`call_or_start`].
+pub(super) fn call_seed_or_start<R: DeserializeOwned>(
+    global: &GlobalArgs,
+    request: ApiRequest,
+    output: &mut Output,
+) -> Result<NodeResponse<R>, CommandError> {
+    match &global.seed {
+        Some(_) => Ok(NodeResponse { view: call_seed(global, &request, output)?, is_offline: false }),
+        None => call_or_start(&global.data_dir()?, request, Vec::new(), output),
+    }
 }
 
 /// Sends a request to the node in `data_dir`. If no node is running, starts an offline node in this process, with the
@@ -147,8 +172,9 @@ pub(super) async fn call_in_process(
         keys.signers
     });
     let mut display = ProgressDisplay::new(output.can_redraw());
-    let result =
-        node.request_with(request, actor, files, signers, |progress| display.show(output.progress_stream(), progress)).await;
+    let result = node
+        .request_with(request, actor, files, signers, |progress| display.show(output.progress_stream(), progress))
+        .await;
     display.clear(output.progress_stream());
     Ok(result?)
 }

@@ -248,7 +248,7 @@ impl ChannelArgs {
         output: &mut Output,
     ) -> Result<ExitCode, CommandError> {
         let request = self.request(change, self.dry_run);
-        let response = api::call_or_start::<ChannelChangeView>(&global.data_dir()?, request, Vec::new(), output)?;
+        let response = api::call_seed_or_start::<ChannelChangeView>(global, request, output)?;
         output.print(&response.view, render_change)?;
         output.warn_all(&stranded(&response.view));
         output.warn_all(&response.view.warnings);
@@ -268,7 +268,7 @@ impl ChannelArgs {
     ) -> Result<ExitCode, CommandError> {
         if output.can_prompt() && !yes && !self.dry_run {
             let request = self.request(change.clone(), true);
-            let preview: ChannelChangeView = api::call_or_start(&global.data_dir()?, request, Vec::new(), output)?.view;
+            let preview: ChannelChangeView = api::call_seed_or_start(global, request, output)?.view;
             if preview.needs_confirmation {
                 output.note_lines(change_lines(&preview).trim_end());
                 output.warn_all(&stranded(&preview));
@@ -290,7 +290,7 @@ pub(crate) fn run(command: ChannelCommand, global: &GlobalArgs, output: &mut Out
     let (common, change) = match command {
         ChannelCommand::Show { target } => return show(target, global, output),
         ChannelCommand::Wait(args) => {
-            return wait::follow(&args, &mut wait::local_api(&global.data_dir()?), output);
+            return wait::follow(&args, &mut wait::seed_api(global), output);
         }
         ChannelCommand::Set(args) => {
             let settings = ChannelSettings {
@@ -341,7 +341,7 @@ pub(crate) fn unassign(args: UnassignArgs, global: &GlobalArgs, output: &mut Out
 fn show(target: Option<ChannelSpec>, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let (product, channel) = target.map_or((None, None), |target| (Some(target.product), target.channel));
     let request = ApiRequest::Channels { product, channel };
-    let mut view: ChannelsView = api::call_or_start(&global.data_dir()?, request, Vec::new(), output)?.view;
+    let mut view: ChannelsView = api::call_seed_or_start(global, request, output)?.view;
     // After an update of the package, the running node may still be 0.1.0.
     for row in view.channels.iter_mut().filter(|row| row.progress.is_none()) {
         if row.pointer.clone().apply_to(&mut row.policy).is_ok() {

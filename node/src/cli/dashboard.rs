@@ -15,9 +15,9 @@ use tokio::sync::{Mutex, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::run_node::{block_on, listen_for_stop};
-use super::{CommandError, ExitCode, GlobalArgs, Output};
+use super::{CommandError, ExitCode, GlobalArgs, Output, api};
 use crate::common::tasks::spawn;
-use crate::control::client::ApiClient;
+use crate::control::messages::ApiRequest;
 use crate::control::views::Schema;
 use crate::gateway;
 
@@ -36,6 +36,8 @@ pub(crate) struct DashboardArgs {
     allow: Vec<DashboardAction>,
     #[command(flatten)]
     proxy: Option<proxy::SignOnProxy>,
+    #[command(flatten)]
+    pub join: super::remote::JoinFlag,
 }
 
 /// A kind of change that the dashboard may be allowed to make.
@@ -62,11 +64,16 @@ pub(super) struct DashboardServer {
 /// Serves the dashboard until Ctrl-C.
 pub(crate) fn run(args: &DashboardArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let data_dir = global.data_dir()?;
+    let state = server::DashboardState { seed: global.seed.clone(), ..new_state(data_dir, &args.allow)? };
     if let Some(proxy) = &args.proxy {
+        if global.seed.is_some() {
+            return Err(CommandError::usage("the seed would not learn the proxy's user over --join")
+                .with_hint("run this at the seed"));
+        }
         // A service may start before its node.
         return block_on(async {
             let (mut signals, mut listener) = (listen_for_stop()?, proxy.listen()?);
-            let dashboard = server::DashboardState { proxy: Some(proxy.clone()), ..new_state(data_dir, &args.allow)? };
+            let dashboard = server::DashboardState { proxy: Some(proxy.clone()), ..state };
             let view = DashboardUrlView { schema: Schema, url: proxy.public_url.to_string() };
             output.print(&view, |view, _| format!("{}\n", view.url))?;
             tokio::select! {
@@ -78,10 +85,10 @@ pub(crate) fn run(args: &DashboardArgs, global: &GlobalArgs, output: &mut Output
         });
     }
     // Fail early if no node is running: the page would be empty.
-    drop(ApiClient::connect(&data_dir)?);
+    api::call_seed::<serde_json::Value>(global, &ApiRequest::Status { explain: false }, output)?;
     block_on(async {
         let mut signals = listen_for_stop()?;
-        let mut dashboard = DashboardServer::start(data_dir, args.port, &args.allow).await?;
+        let mut dashboard = DashboardServer::serve(state, args.port).await?;
         output.note("Open this address in a browser on this machine. It works once. Ctrl-C stops the page.");
         dashboard.print_urls(signals.recv(), output).await?;
         Ok(ExitCode::Ok)
@@ -92,13 +99,16 @@ fn new_state(data_dir: PathBuf, allow: &[DashboardAction]) -> Result<server::Das
     let auth = auth::DashboardAuth::new()
         .map_err(|error| CommandError::error(format!("the system has no random numbers: {error}")))?;
     let may_change = allow.contains(&DashboardAction::Rollout);
-    Ok(server::DashboardState { auth, proxy: None, data_dir, may_change, cache: Mutex::default() })
+    Ok(server::DashboardState { auth, proxy: None, seed: None, data_dir, may_change, cache: Mutex::default() })
 }
 
 impl DashboardServer {
     /// Starts serving the dashboard of the node in `data_dir`.
     pub(super) async fn start(data_dir: PathBuf, port: u16, allow: &[DashboardAction]) -> Result<Self, CommandError> {
-        let dashboard = new_state(data_dir, allow)?;
+        Self::serve(new_state(data_dir, allow)?, port).await
+    }
+
+    async fn serve(dashboard: server::DashboardState, port: u16) -> Result<Self, CommandError> {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let listen_error = |error| {
             CommandError::error(format!("cannot listen on {address}: {error}"))

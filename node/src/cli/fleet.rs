@@ -21,6 +21,8 @@ mod machine;
 pub(crate) struct FleetArgs {
     #[command(flatten)]
     request: FleetRequest,
+    #[command(flatten)]
+    pub join: super::remote::JoinFlag,
     /// The subcommand; lists the machines by default
     #[command(subcommand)]
     command: Option<machine::MachineCommand>,
@@ -31,11 +33,10 @@ const LABELS_WIDTH: usize = 32;
 
 /// Lists the fleet, or runs a subcommand on one machine.
 pub(crate) fn run(args: &FleetArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
-    let data_dir = global.data_dir()?;
     if let Some(command) = &args.command {
-        return machine::run(command, &data_dir, output);
+        return machine::run(command, global, output);
     }
-    let view = all_pages(&args.request, |page| api::call(&data_dir, &ApiRequest::Fleet(page), output))?;
+    let view = all_pages(&args.request, |page| api::call_seed(global, &ApiRequest::Fleet(page), output))?;
     output.print(&view, |view, painter| render(view, args.request.outdated, painter))?;
     if view.role == NodeRole::Peer {
         output.note("this node is a peer and knows only itself; the seed knows the fleet");

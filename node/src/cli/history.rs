@@ -19,11 +19,13 @@ pub(crate) struct HistoryArgs {
     /// Show only the audit trail: what a user, a ticket or a key has done
     #[arg(long)]
     pub audit: bool,
+    #[command(flatten)]
+    pub join: super::remote::JoinFlag,
 }
 
-pub(crate) fn run(args: HistoryArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
-    let request = ApiRequest::History { product: args.product, limit: args.limit, audit: args.audit };
-    let view: HistoryView = api::call(&global.data_dir()?, &request, output)?;
+pub(crate) fn run(args: &HistoryArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
+    let request = ApiRequest::History { product: args.product.clone(), limit: args.limit, audit: args.audit };
+    let view: HistoryView = api::call_seed(global, &request, output)?;
     output.print(&view, render)?;
     if view.entries.is_empty() {
         output.note("nothing happened yet");

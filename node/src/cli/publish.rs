@@ -95,14 +95,16 @@ fn source_date_epoch(text: Option<&str>) -> Result<Option<i64>, CommandError> {
 
 pub(crate) fn run(args: PublishArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let (data_dir, wait) = (global.data_dir()?, args.wait.map(|timeout_s| WaitArgs::after(&args.request, timeout_s)));
-    let (request, seed) = args.request()?;
+    let (request, mut seed) = args.request()?;
+    // A ticket that may not watch fails before anything is published.
+    let global = GlobalArgs { seed: if wait.is_some() { seed.remote_seed()? } else { None }, ..global.clone() };
     let response = seed.submit::<PublishView>(&data_dir, ApiRequest::Publish(Box::new(request)), output)?;
     output.print(&response.view, |view, _| render(view))?;
     output.warn_all(&response.view.warnings);
     if response.view.timestamp_version.is_some() {
         response.note_if_offline(output);
     }
-    wait.map_or(Ok(ExitCode::Ok), |wait| wait::follow(&wait, &mut wait::local_api(&data_dir), output))
+    wait.map_or(Ok(ExitCode::Ok), |wait| wait::follow(&wait, &mut wait::seed_api(&global), output))
 }
 
 fn render(view: &PublishView) -> String {

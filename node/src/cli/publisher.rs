@@ -6,6 +6,7 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
+use std::sync::Arc;
 
 use clap::Args;
 use serde::de::DeserializeOwned;
@@ -14,6 +15,7 @@ use serde_json::Value;
 use super::api::{self, KeyAccess, NodeResponse};
 use super::passphrase::PassphraseFlags;
 use super::progress::ProgressDisplay;
+use super::remote::RemoteSeed;
 use super::run_node::{block_on, launch, listen_for_stop};
 use super::signer::SignerFlags;
 use super::{CommandError, Output, absolute, peer};
@@ -77,6 +79,13 @@ impl SeedFlags {
         Ok(NodeResponse { view: decode(response)?, is_offline })
     }
 
+    /// The seed of `--join`, for following a rollout. The ticket is read once, because its file may be a pipe.
+    pub(super) fn remote_seed(&mut self) -> Result<Option<Arc<RemoteSeed>>, CommandError> {
+        let Some(ticket) = self.join.as_deref().map(peer::read_ticket).transpose()? else { return Ok(None) };
+        self.join = Some(ticket.to_string());
+        RemoteSeed::join(&ticket).map(Some)
+    }
+
     fn key_access(&self, output: &Output) -> Result<KeyAccess, CommandError> {
         Ok(KeyAccess { passphrases: self.passphrase.provider(output)?, signers: self.signer.open()? })
     }
@@ -101,7 +110,8 @@ impl SeedFlags {
                 let mut signals = listen_for_stop()?;
                 let node = launch(config).await?;
                 let result = {
-                    let mut call = pin!(api::call_in_process(&node, request, Actor::default(), files, Some(keys), output));
+                    let mut call =
+                        pin!(api::call_in_process(&node, request, Actor::default(), files, Some(keys), output));
                     tokio::select! {
                         result = &mut call => result,
                         () = signals.recv() => {

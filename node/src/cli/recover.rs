@@ -42,7 +42,7 @@ pub(crate) fn run(args: RecoverArgs, global: &GlobalArgs, output: &mut Output) -
     }
     if ApiClient::connect(&data_dir).is_ok() {
         return Err(CommandError::error("the seed runs, and gets a new identity")
-            .with_hint("stop it first: systemctl stop updraft-seed"));
+            .with_hint("stop it first: sudo systemctl stop updraft-seed"));
     }
     if let Some(signed_at) = trusted.timestamp().and_then(|timestamp| timestamp.signed_at) {
         output.note(format_args!("this directory last signed at {signed_at}; later releases and changes are lost"));

@@ -12,6 +12,7 @@ use crate::engine::io::Now;
 
 /// A seed's role among the seeds that share a bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum FailoverRole {
     Leader,
@@ -34,6 +35,7 @@ impl FailoverRole {
 
 /// The state of a seed's bucket, and of the other seeds that share it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct FailoverView {
     pub role: FailoverRole,
     /// The address of the bucket.

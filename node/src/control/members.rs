@@ -92,6 +92,7 @@ updraft_protocol::json_as_text!(ProductScope);
 
 /// New terms for all tickets of a name, and for their machines.
 #[derive(Debug, Clone, PartialEq, Eq, Args, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct TicketChangeRequest {
     /// The name of the ticket
@@ -125,6 +126,7 @@ pub struct TicketChangeRequest {
 
 /// A term that a ticket may lack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum TicketTerm {
     Only,
@@ -135,6 +137,7 @@ pub enum TicketTerm {
 
 /// The refused machines to admit. A request that names none only lists them.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Args, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields)]
 pub struct AdmitRequest {
     /// The id of a machine, its last 8 characters, or the name that it claims

@@ -15,6 +15,7 @@ pub use crate::engine::io::{MachineChange, TicketState};
 
 /// Response to `updraft ticket --list`: one page of the tickets and tokens, without their secrets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TicketsView {
     pub schema: Schema,
     /// The number of entries on all pages.
@@ -23,6 +24,7 @@ pub struct TicketsView {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TicketRow {
     pub name: Label,
     pub is_token: bool,
@@ -49,6 +51,7 @@ pub struct TicketRow {
 
 /// Response to `updraft fleet admit`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct AdmitView {
     pub schema: Schema,
     pub admitted: Vec<PeerId>,
@@ -58,6 +61,7 @@ pub struct AdmitView {
 
 /// A machine that waits for admission.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct WaitingRow {
     pub peer_id: PeerId,
     /// The name that the machine claims. A thief's machine can copy a true one.
@@ -70,6 +74,7 @@ pub struct WaitingRow {
 
 /// Response to `updraft fleet rename`, `label`, `hold`, `release` and `retry`: the seed's settings for the machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct MachineChangeView {
     pub schema: Schema,
     pub peer_id: PeerId,

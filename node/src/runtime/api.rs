@@ -3,5 +3,6 @@
 pub(super) mod calls;
 pub(super) mod fleet;
 pub(super) mod http_backend;
+pub(crate) mod remote;
 pub(crate) mod trust;
 pub(crate) mod views;

@@ -20,8 +20,8 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use updraft_protocol::digest::Digest;
 
-use self::backup::{BackupArchive, BackupKey, LeaderInfo, SeedBackup, versions};
 pub(super) use self::backup::remove_key;
+use self::backup::{BackupArchive, BackupKey, LeaderInfo, SeedBackup, versions};
 pub(crate) use self::backup::{has_key, is_saved_key};
 pub(super) use self::election::open;
 use self::election::{POSITION_KEY, signed_set};

@@ -134,9 +134,12 @@ impl AdmissionPolicy {
             _ => known,
         };
         let is_outdated = |grant: &Grant| {
+            // An operator's rights come from the proof of his ticket, in each session.
+            let is_unproven = |due: &TicketClaims| due.role.is_operator() && matches!(redeemed, Some(Ok(_)));
             // A restored seed may not know that the machine has changed its ticket.
             let applies = |due: &TicketClaims| matches!(redeemed, Some(Ok(_))) || due.id() == grant.claims.id();
-            due.is_some_and(|due| *due != grant.claims && applies(due)) || self.revoked.supersedes(peer, grant.serial)
+            due.is_some_and(|due| (*due != grant.claims || is_unproven(due)) && applies(due))
+                || self.revoked.supersedes(peer, grant.serial)
         };
         if let Some(grant) = grant.as_ref().filter(|grant| !is_ended && !grant.is_over(now) && !is_outdated(grant)) {
             let role = self.role_of(peer, grant);

@@ -315,7 +315,10 @@ impl Engine {
                 .ticket
                 .as_ref()
                 .is_none_or(|ticket| *ticket != grant.claims && ticket.id() != grant.claims.id());
-            ends_soon || is_other || members.revoked.supersedes(&self.config.me, grant.serial)
+            ends_soon
+                || is_other
+                || grant.claims.role.is_operator()
+                || members.revoked.supersedes(&self.config.me, grant.serial)
         };
         let claim = members.claim.as_ref().filter(|_| grant.is_none_or(needs_ticket)).cloned();
         let name = self.config.settings.name.clone().filter(|_| grant.is_none() && claim.is_some());

@@ -71,6 +71,7 @@ impl Engine {
             // Skips the second scan that periodic collection waits for.
             OperatorCommand::CollectGarbage => self.remove_artifacts(self.unneeded()),
             OperatorCommand::Push(role) => self.begin_push(*role, now),
+            OperatorCommand::DialSeed => _ = self.peers.dial_seeds(now.mono_ms, &mut self.effects),
             OperatorCommand::EndPush => self.pushes.outgoing = None,
             OperatorCommand::DropPushed(artifact) => self.remove_artifacts(vec![artifact]),
         }

@@ -26,6 +26,7 @@ pub struct SeedHeartbeat {
 
 /// Another seed of the bucket, as this seed sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct WatchedSeed {
     pub name: String,
     /// The time of its last heartbeat.

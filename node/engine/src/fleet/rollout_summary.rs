@@ -240,7 +240,7 @@ mod tests {
         for &(stage, progress, number) in machines {
             let weight = ResultWeight::Established;
             count.offers[1]
-                .0
+                .shares
                 .insert(OfferShare { stage: Some(stage), build: 0, progress, weight, is_connected: true }, number);
             let (state, runs) = match progress {
                 MachineProgress::Succeeded => (MachineState::Current, v(1)),

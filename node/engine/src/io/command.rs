@@ -101,6 +101,8 @@ pub enum OperatorCommand {
     /// Push a signed role to the seeds, replacing any previous push.
     Push(Box<PushedRole>),
     EndPush,
+    /// Connect to a seed unless one is a neighbour, so that it can be sent a request.
+    DialSeed,
     /// Remove an artifact that was pushed, unless a product on this node needs it.
     DropPushed(Digest),
 }

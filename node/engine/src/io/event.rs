@@ -40,6 +40,7 @@ pub struct HistoryRow {
 
 /// The people and credentials behind a request, and so behind the events that it causes.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Actor {
     /// The user whom a sign-on proxy has named to the dashboard.

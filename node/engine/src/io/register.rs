@@ -43,6 +43,7 @@ impl TicketRecord {
 
 /// The use that a ticket or a token still has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum TicketState {
     Open,
@@ -86,6 +87,7 @@ impl TicketChange {
 
 /// An operator's command for one machine, given at the seed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum MachineChange {
     Rename(Label),

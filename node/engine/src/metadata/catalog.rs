@@ -401,7 +401,7 @@ impl Catalog {
                 self.add_evidence(&evidence, &mut change);
             }
             MetaFile::Manifest { .. } => return Err("manifests do not belong to the catalog".to_owned().into()),
-            MetaFile::Push(_) => return Err("a push is not a file".to_owned().into()),
+            MetaFile::Api(_) | MetaFile::Push(_) => return Err("a push is not a file".to_owned().into()),
         }
         Ok(change)
     }

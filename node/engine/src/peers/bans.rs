@@ -115,7 +115,7 @@ pub(crate) fn is_wrong_file(file: &MetaFile, bytes: &[u8]) -> bool {
             Digest::of(bytes) != *sha256
         }
         // The validity of a root, head or role depends on the metadata that is trusted here by now.
-        MetaFile::Root { .. } | MetaFile::Head | MetaFile::Role { .. } | MetaFile::Push(_) => false,
+        MetaFile::Root { .. } | MetaFile::Head | MetaFile::Role { .. } | MetaFile::Api(_) | MetaFile::Push(_) => false,
     }
 }
 

@@ -16,7 +16,7 @@ fn peer(n: u8) -> PeerId {
 }
 
 fn member() -> Member {
-    Member { role: MemberRole::Member, grant: None, is_new: false }
+    Member { role: MemberRole::Member, grant: None, is_new: false, signer: None }
 }
 
 fn peers() -> PeerManager {
@@ -411,14 +411,15 @@ fn a_seed_with_a_new_key_is_found_at_its_old_address_and_the_old_key_is_rarely_d
     peers.set_own_role(MemberRole::Member, false);
     peers.add_ticket_addresses(&[format!("/ip4/192.0.2.1/tcp/1/p2p/{}", peer(1))]);
     assert_eq!(dials(&mut peers, 0).len(), 1);
-    peers.on_wrong_peer(&peer(1), &peer(2), "/ip4/192.0.2.1/tcp/1");
+    let mut effects = Vec::new();
+    peers.on_wrong_peer(&peer(1), &peer(2), "/ip4/192.0.2.1/tcp/1", 0, &mut effects);
     peers.dial_failed(&peer(1), 0);
-    assert_eq!(dials(&mut peers, 100), [peer(2)]);
+    assert!(matches!(&effects[..], [Effect::Swarm(SwarmEffect::Dial { peer: found, .. })] if *found == peer(2)));
     assert!(!peers.is_bootstrap(&peer(2)), "it has proved nothing yet");
     peers.connected(&peer(2), "/ip4/192.0.2.1/tcp/1".to_owned(), true, Member::seed(), 100);
     assert!(peers.is_bootstrap(&peer(2)) && peers.is_seed(&peer(2)));
     assert_eq!(dials(&mut peers, 10_000), [peer(1)], "it may be elsewhere");
-    peers.on_wrong_peer(&peer(1), &peer(2), "/ip4/192.0.2.1/tcp/1");
+    peers.on_wrong_peer(&peer(1), &peer(2), "/ip4/192.0.2.1/tcp/1", 0, &mut Vec::new());
     peers.dial_failed(&peer(1), 10_000);
     for now_ms in (10_000..600_000).step_by(1_000) {
         assert_eq!(dials(&mut peers, now_ms), [], "at {now_ms} ms");

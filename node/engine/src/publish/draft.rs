@@ -458,6 +458,7 @@ fn inlines(files: &[(MetaFile, Vec<u8>)]) -> Vec<InlineFile> {
             | MetaFile::Root { .. }
             | MetaFile::Manifest { .. }
             | MetaFile::Evidence { .. }
+            | MetaFile::Api(_)
             | MetaFile::Push(_) => None,
         })
         .collect();

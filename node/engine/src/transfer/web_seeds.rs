@@ -50,6 +50,6 @@ pub fn path_of_file(file: &MetaFile, view: Option<&CatalogView>) -> Option<Strin
             let download = view?.downloads().find(|download| download.manifest.sha256 == *sha256)?;
             Some(manifest_path_of(&download))
         }
-        MetaFile::Head | MetaFile::Evidence { .. } | MetaFile::Push(_) => None,
+        MetaFile::Head | MetaFile::Evidence { .. } | MetaFile::Api(_) | MetaFile::Push(_) => None,
     }
 }

@@ -3,7 +3,6 @@
 //! The command only polls `channels` and `fleet`. So the seed keeps no state for it, and may restart meanwhile.
 
 use std::fmt::Write as _;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -15,7 +14,7 @@ use updraft_protocol::units::parse_duration;
 
 use super::{ChannelSpec, parse_percent, parse_spec};
 use crate::cli::output::printable;
-use crate::cli::{CommandError, ExitCode, Output, fleet};
+use crate::cli::{CommandError, ExitCode, GlobalArgs, Output, fleet};
 use crate::control::channels::{ChannelRow, ChannelsView};
 use crate::control::client::{ApiClient, decode};
 use crate::control::fleet::{
@@ -91,9 +90,12 @@ struct WaitView {
     machines: Vec<FleetNode>,
 }
 
-/// The local API of the node in `data_dir`.
-pub(in crate::cli) fn local_api(data_dir: &Path) -> impl FnMut(ApiRequest) -> Result<Value, CommandError> {
-    move |request| Ok(ApiClient::connect(data_dir)?.send(&request)?.finish()?)
+/// The API of the seed of `--join`, or of the local node.
+pub(in crate::cli) fn seed_api(global: &GlobalArgs) -> impl FnMut(ApiRequest) -> Result<Value, CommandError> {
+    move |request| match &global.seed {
+        Some(seed) => Ok(seed.call(&request)?),
+        None => Ok(ApiClient::connect(&global.data_dir()?)?.send(&request)?.finish()?),
+    }
 }
 
 impl RolloutCounts {

@@ -19,7 +19,7 @@ use super::auth::{AuthFailure, DashboardAuth};
 use super::page::FILES;
 use super::proxy::SignOnProxy;
 use crate::common::tasks::blocking;
-use crate::control::client::{ApiClient, ClientError};
+use crate::control::client::ApiClient;
 use crate::control::messages::ApiRequest as NodeRequest;
 use crate::control::routes::decode;
 use crate::doctor::{self, DoctorFinding};
@@ -41,6 +41,8 @@ pub(super) struct DashboardState {
     pub(super) auth: DashboardAuth,
     /// The proxy that signs users on, in place of login codes.
     pub(super) proxy: Option<SignOnProxy>,
+    /// The seed of `--join`, which gets the requests in place of a local node.
+    pub(super) seed: Option<Arc<crate::cli::remote::RemoteSeed>>,
     /// The node's data directory.
     pub(super) data_dir: PathBuf,
     /// Whether the dashboard may pause, resume, advance and roll back channels.
@@ -93,8 +95,7 @@ impl AuthFailure {
 }
 
 /// Converts a failed request to a response, with the same hint as on the command line.
-fn failure(error: ClientError) -> Response {
-    let error = CommandError::from(error);
+fn failure(error: &CommandError) -> Response {
     let hint = error.hint().map(|hint| format!("; {hint}")).unwrap_or_default();
     error_response(StatusCode::BAD_GATEWAY, format_args!("{error}{hint}"))
 }
@@ -176,7 +177,7 @@ impl DashboardState {
             // Signing may take long. Viewers do not wait for it.
             let value = self.call_node(request, user).await;
             self.cache.lock().await.clear();
-            return value.map_or_else(failure, |value| json(StatusCode::OK, &value));
+            return value.map_or_else(|error| failure(&error), |value| json(StatusCode::OK, &value));
         }
         let mut cache = self.cache.lock().await;
         cache.retain(|(_, at, _)| at.elapsed() < CACHE_TTL);
@@ -189,19 +190,24 @@ impl DashboardState {
                 cache.push((target.to_owned(), Instant::now(), value));
                 response
             }
-            Err(error) => failure(error),
+            Err(error) => failure(&error),
         }
     }
 
-    async fn call_node(&self, request: NodeRequest, proxy_user: Option<String>) -> Result<Value, ClientError> {
-        let data_dir = self.data_dir.clone();
-        blocking(move || ApiClient::connect(&data_dir)?.for_proxy_user(proxy_user).send(&request)?.finish::<Value>())
-            .await
+    async fn call_node(&self, request: NodeRequest, proxy_user: Option<String>) -> Result<Value, CommandError> {
+        let (data_dir, seed) = (self.data_dir.clone(), self.seed.clone());
+        blocking(move || match seed {
+            Some(seed) => Ok(seed.call(&request)?),
+            None => Ok(ApiClient::connect(&data_dir)?.for_proxy_user(proxy_user).send(&request)?.finish()?),
+        })
+        .await
     }
 
     async fn diagnose(&self) -> Response {
         let data_dir = self.data_dir.clone();
-        let findings = blocking(move || doctor::examine(&data_dir)).await.findings;
+        // The directory of a remote seed cannot be examined. Its status has the warnings.
+        let findings =
+            if self.seed.is_some() { Vec::new() } else { blocking(move || doctor::examine(&data_dir)).await.findings };
         json(StatusCode::OK, &DoctorResponse { findings, may_change: self.may_change })
     }
 

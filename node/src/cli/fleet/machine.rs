@@ -1,14 +1,12 @@
 //! The subcommands of `updraft fleet`, which act on single machines.
 
-use std::path::Path;
-
 use clap::{Args, Subcommand};
 use updraft_protocol::members::Refusal;
 use updraft_protocol::node_status::{InvalidLabel, Label};
 
 use crate::cli::output::{Painter, printable};
 use crate::cli::table::{Cell, Table};
-use crate::cli::{CommandError, ExitCode, Output, api};
+use crate::cli::{CommandError, ExitCode, GlobalArgs, Output, api};
 use crate::control::fleet::FleetView;
 use crate::control::members::AdmitRequest;
 use crate::control::messages::ApiRequest;
@@ -69,16 +67,20 @@ fn parse_label_change(text: &str) -> Result<(Label, Option<Label>), String> {
     }
 }
 
-pub(super) fn run(command: &MachineCommand, data_dir: &Path, output: &mut Output) -> Result<ExitCode, CommandError> {
+pub(super) fn run(
+    command: &MachineCommand,
+    global: &GlobalArgs,
+    output: &mut Output,
+) -> Result<ExitCode, CommandError> {
     let (MachineName { node }, change, done) = match command {
-        MachineCommand::Admit(request) => return admit(request, data_dir, output),
+        MachineCommand::Admit(request) => return admit(request, global, output),
         MachineCommand::Forget(MachineName { node }) => {
             let done = "is no longer listed; to deny it access, use `updraft revoke`";
-            return unlist(node, &ApiRequest::ForgetNode { node: node.clone() }, done, data_dir, output);
+            return unlist(node, &ApiRequest::ForgetNode { node: node.clone() }, done, global, output);
         }
         MachineCommand::EndTurn(MachineName { node }) => {
             let done = "no longer counts as unavailable: the rolling update continues";
-            return unlist(node, &ApiRequest::EndTurn { node: node.clone() }, done, data_dir, output);
+            return unlist(node, &ApiRequest::EndTurn { node: node.clone() }, done, global, output);
         }
         MachineCommand::Label { machine, labels } => {
             (machine, MachineChange::Label(labels.iter().cloned().collect()), "is labelled")
@@ -91,7 +93,7 @@ pub(super) fn run(command: &MachineCommand, data_dir: &Path, output: &mut Output
         MachineCommand::Rename { machine, name } => (machine, MachineChange::Rename(name.clone()), "is renamed"),
     };
     let view: MachineChangeView =
-        api::call(data_dir, &ApiRequest::ChangeMachine { node: node.clone(), change }, output)?;
+        api::call_seed(global, &ApiRequest::ChangeMachine { node: node.clone(), change }, output)?;
     output.print(&view, |_, _| format!("{} {done}\n", printable(node)))?;
     if !view.connected && !matches!(command, MachineCommand::Rename { .. }) {
         output.note(
@@ -105,16 +107,16 @@ fn unlist(
     node: &str,
     request: &ApiRequest,
     done: &str,
-    data_dir: &Path,
+    global: &GlobalArgs,
     output: &mut Output,
 ) -> Result<ExitCode, CommandError> {
-    let view: FleetView = api::call(data_dir, request, output)?;
+    let view: FleetView = api::call_seed(global, request, output)?;
     output.print(&view, |_, _| format!("{} {done}\n", printable(node)))?;
     Ok(ExitCode::Ok)
 }
 
-fn admit(request: &AdmitRequest, data_dir: &Path, output: &mut Output) -> Result<ExitCode, CommandError> {
-    let view: AdmitView = api::call_or_start(data_dir, ApiRequest::Admit(request.clone()), Vec::new(), output)?.view;
+fn admit(request: &AdmitRequest, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
+    let view: AdmitView = api::call_seed_or_start(global, ApiRequest::Admit(request.clone()), output)?.view;
     output.print(&view, render_waiting)?;
     if !view.admitted.is_empty() {
         output.note(format_args!(

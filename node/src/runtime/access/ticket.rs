@@ -49,7 +49,8 @@ impl CallHandler {
         issue: impl FnOnce(&Runtime) -> Result<IssuedCredential, ErrorBody> + Send + 'static,
     ) -> CallResult {
         let (response, record) = self.event_loop.query(|runtime| issue(runtime)).await??;
-        if let Some(record) = record {
+        if let Some(mut record) = record {
+            record.issued_by = Some(self.event_loop.actor.to_string()).filter(|actor| !actor.is_empty());
             let needs_record = record.salt.is_some();
             self.run_command(|_| Ok(OperatorCommand::RecordTicket(Box::new(record)))).await?;
             // Other tickets are valid without their record, so a full disk or a lost bucket does not hold them up.
@@ -100,7 +101,7 @@ impl Runtime {
         let name = request.name.clone().unwrap_or_else(|| DEFAULT_TICKET.parse().expect("a valid name"));
         let terms = TicketChangeRequest { name, products, valid_for_s, max_machines, labels, role, unset: Vec::new() };
         let mut claims = self.new_claims(&terms)?;
-        // Each run of a pipeline enrols anew, and must not stay listed for ever.
+        // An operator enrols anew for each command, so his grants need not last.
         let default_s = claims.role.is_operator().then_some(OPERATOR_MEMBERSHIP_S);
         claims.member_for_s = request.member_for_s.map(NonZeroU32::get).or(default_s);
         claims.once = request.once.then(getrandom::u64).transpose().map_err(failure)?;

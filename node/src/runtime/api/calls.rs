@@ -99,7 +99,7 @@ pub(crate) async fn serve(event_loop: EventLoop, mut calls: mpsc::Receiver<ApiCa
 }
 
 impl CallHandler {
-    async fn dispatch(&self, request: ApiRequest, files: Vec<File>) -> CallResult {
+    pub(super) async fn dispatch(&self, request: ApiRequest, files: Vec<File>) -> CallResult {
         let mut files = files.into_iter();
         match request {
             ApiRequest::Status { explain } => self.status(explain).await,

@@ -55,11 +55,13 @@ impl Runtime {
         let now = self.now();
         self.engine.count_machines(now);
         let counters = self.engine.fleet_counters();
+        let is_operator = |peer: &PeerId| self.engine.fleet().get(peer).is_some_and(|node| node.role().is_operator());
+        let machines = self.engine.fleet().len() - self.engine.ready_peers().into_iter().filter(is_operator).count();
         FleetView {
             schema: Schema,
             as_of: now.wall,
             role: self.config.role,
-            nodes_known: if self.config.role == NodeRole::Seed { self.engine.fleet().len() as u64 } else { 1 },
+            nodes_known: if self.config.role == NodeRole::Seed { machines as u64 } else { 1 },
             nodes_matching: 0,
             states: counters.states.clone(),
             channels: summary::channels(counters),
@@ -70,7 +72,17 @@ impl Runtime {
 
     /// The fleet summary with the machines that match a request.
     pub(crate) fn search_fleet(&mut self, request: &FleetRequest) -> FleetView {
-        let (summary, now) = (self.fleet(), self.now());
+        let (mut summary, now) = (self.fleet(), self.now());
+        if request.is_scoped() {
+            summary.channels.retain(|row| request.may_see(&row.product, &row.channel));
+            summary.paused.retain(|row| request.may_see(&row.product, &row.channel));
+            // A machine counts once for each of these products.
+            summary.states.clear();
+            for row in summary.channels.iter().flat_map(|channel| &channel.counts) {
+                *summary.states.entry(row.state).or_default() += row.nodes;
+            }
+            summary.nodes_known = summary.states.values().sum();
+        }
         let mut own = BTreeMap::new();
         if self.config.role != NodeRole::Seed {
             own.insert(self.peer_id.clone(), self.engine.own_record(now));

@@ -75,7 +75,7 @@ fn waiting(phase: ProgressPhase, text: Option<String>) -> RequestProgress {
 impl Runtime {
     /// Polls for the current catalog, which is ready once a seed is connected and this node has caught up with that
     /// seed's metadata.
-    fn poll_seed(&self, waited: Duration) -> PollResult<Arc<CatalogView>> {
+    pub(in crate::runtime) fn poll_seed(&self, waited: Duration) -> PollResult<Arc<CatalogView>> {
         let readiness = self.engine.push_readiness();
         // A seed's claim to have newer metadata is unverified, so the wait is bounded: the version of the role decides
         // in the end.

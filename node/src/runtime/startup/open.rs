@@ -240,7 +240,7 @@ impl NodeStorage {
             MetaFile::Target { sha256, .. } => self.read_target(sha256),
             MetaFile::Manifest { sha256 } => self.store.manifest_bytes(sha256),
             // The engine has these in memory.
-            MetaFile::Head | MetaFile::Evidence { .. } | MetaFile::Push(_) => None,
+            MetaFile::Head | MetaFile::Evidence { .. } | MetaFile::Push(_) | MetaFile::Api(_) => None,
         }
     }
 

@@ -221,6 +221,7 @@ async fn begin(mut config: NodeConfig, is_online: bool) -> Result<RunningNode, S
         event_loop: event_loop.clone(),
         actor: Arc::default(),
         request_count: 0,
+        remote_calls: std::collections::BTreeMap::new(),
         expiry: NextExpiryCheck::default(),
         disk: DiskUsage::default(),
         lifetime: LifetimeTraffic::restore(&storage.state),

@@ -78,7 +78,10 @@ impl Engine {
             self.save_membership();
         }
         let text = format!("{peer} joined with the ticket {} from {address}", claims.ticket);
-        self.emit(EventKind::MemberJoined, Some(peer), text);
+        // An operator enrols for each command, and the history has what he does.
+        if !claims.role.is_operator() {
+            self.emit(EventKind::MemberJoined, Some(peer), text);
+        }
         self.enrol(peer, claims.clone(), now);
         self.check_growth(claims, now.wall);
         true

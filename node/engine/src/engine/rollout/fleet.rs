@@ -137,6 +137,9 @@ impl Engine {
             }
             self.invalidate_groups(peer);
         }
+        if self.ticket_role(peer).is_operator() {
+            self.fleet.registry.forget(peer);
+        }
     }
 
     /// Handles a neighbour's status report. A report beyond the rate limit is dropped, and so is whatever the

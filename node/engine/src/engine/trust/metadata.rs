@@ -166,6 +166,7 @@ impl Engine {
             | MetaFile::Root { .. }
             | MetaFile::Manifest { .. }
             | MetaFile::Evidence { .. }
+            | MetaFile::Api(_)
             | MetaFile::Push(_) => true,
         });
         let version = self.catalog.timestamp_version();

@@ -1,7 +1,6 @@
 //! Tests of the records that the node registry keeps and forgets.
 
 use super::*;
-use proptest::prelude::*;
 use semver::Version;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::names::Channel;

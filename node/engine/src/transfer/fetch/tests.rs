@@ -94,9 +94,10 @@ fn an_artifact_that_no_metadata_names_is_only_for_neighbours_that_get_every_prod
     let mut fetch = PieceScheduler::new(me(), false, SmallRng::seed_from_u64(1));
     assert!(fetch.add(*manifest.artifact(), manifest.clone(), Bitmap::empty(manifest.piece_count())));
     let _ = fetch.want(*manifest.artifact(), 0);
-    fetch.set_products(&neighbour(), &["app".parse().expect("a name")].into());
+    let products = [("app".parse().expect("a name"), [].into())].into();
+    fetch.set_entitlement(&neighbour(), updraft_protocol::members::Entitlement::Only(products));
     assert!(fetch.connected(&neighbour(), false).effects.is_empty());
-    assert!(fetch.add_product(manifest.artifact(), &"app".parse().expect("a name")));
+    assert!(fetch.add_owner(manifest.artifact(), &"app".parse().expect("a name"), None));
     assert_eq!(fetch.connected(&neighbour(), false).effects.len(), 1, "it is told");
 }
 

@@ -211,6 +211,8 @@ impl Runtime {
             Some(newest.claims.clone()).filter(|claims| !claims.is_over(wall_clock()) && !claims.role.is_operator())?;
         let number = self.engine.revoked().closed(name.as_str()).next;
         let record = self.ticket_record(TicketClaims { number, origin: None, ..claims }).ok()?;
+        let record =
+            TicketRecord { issued_by: Some(self.actor.to_string()).filter(|actor| !actor.is_empty()), ..record };
         let ticket = self
             .ticket(&[], &[], Some(self.ticket_secret(&record).ok()?))
             .filter(|ticket| !ticket.addresses.is_empty())?;

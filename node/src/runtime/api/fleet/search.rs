@@ -104,11 +104,18 @@ impl<'a> FleetSnapshot<'a> {
         (matching, page.collect())
     }
 
-    fn products(&self, node: &'a NodeRecord, contact: MachinePresence) -> impl Iterator<Item = ProductEntry<'a>> {
-        node.products.iter().map(move |(followed, record)| {
-            let policy = self.channels.get(followed).map(AsRef::as_ref);
-            ProductEntry { followed, record, status: machine_status(node, followed, policy, contact, self.now) }
-        })
+    fn products(
+        &self,
+        node: &'a NodeRecord,
+        contact: MachinePresence,
+        request: &FleetRequest,
+    ) -> impl Iterator<Item = ProductEntry<'a>> {
+        node.products.iter().filter(|((product, channel), _)| request.may_see(product, channel)).map(
+            move |(followed, record)| {
+                let policy = self.channels.get(followed).map(AsRef::as_ref);
+                ProductEntry { followed, record, status: machine_status(node, followed, policy, contact, self.now) }
+            },
+        )
     }
 
     fn find(&self, peer: &'a PeerId, node: &'a NodeRecord, filter: &FleetFilter<'_>) -> Option<MachineMatch<'a>> {
@@ -117,7 +124,7 @@ impl<'a> FleetSnapshot<'a> {
         }
         let contact = (self.contact)(peer, node);
         let (mut is_found, mut state, mut runs) = (false, None, None);
-        for entry in self.products(node, contact) {
+        for entry in self.products(node, contact, filter.request) {
             state = Some(state.map_or(entry.status.state, |worst: MachineState| worst.min(entry.status.state)));
             if filter.matches_entry(node, Some(&entry), None) {
                 let version = entry.record.runs.as_ref();
@@ -125,7 +132,7 @@ impl<'a> FleetSnapshot<'a> {
                 is_found = true;
             }
         }
-        if node.products.is_empty() {
+        if node.products.is_empty() && !filter.request.is_scoped() && !node.role().is_operator() {
             state = (contact == MachinePresence::Gone).then_some(MachineState::Gone);
             is_found = filter.matches_entry(node, None, state);
         }
@@ -134,7 +141,8 @@ impl<'a> FleetSnapshot<'a> {
 
     fn view(&self, found: &MachineMatch<'a>, filter: &FleetFilter<'_>) -> FleetNode {
         let MachineMatch { peer, node, contact, state, .. } = *found;
-        let products = self.products(node, contact).filter(|entry| filter.matches_entry(node, Some(entry), None));
+        let products =
+            self.products(node, contact, filter.request).filter(|entry| filter.matches_entry(node, Some(entry), None));
         let product = |ProductEntry { followed: (product, channel), record, status }: ProductEntry<'_>| FleetProduct {
             product: product.clone(),
             channel: channel.clone(),

@@ -96,7 +96,13 @@ async fn the_request_of_a_disconnected_client_is_not_signed() {
     let (sender, client) = reply::channel();
     drop(client);
     node.calls
-        .send(ApiCall { request: admit(), actor: Actor::default(), files: Vec::new(), signers: Vec::new(), reply: sender })
+        .send(ApiCall {
+            request: admit(),
+            actor: Actor::default(),
+            files: Vec::new(),
+            signers: Vec::new(),
+            reply: sender,
+        })
         .await
         .expect("it runs");
     node.request::<Value>(admit()).await.expect("guests were not admitted before");

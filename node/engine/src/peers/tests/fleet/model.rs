@@ -90,7 +90,11 @@ fn address(index: usize) -> String {
 }
 
 fn member(index: usize) -> Member {
-    if index == 0 { Member::seed() } else { Member { role: MemberRole::Member, grant: None, is_new: false } }
+    if index == 0 {
+        Member::seed()
+    } else {
+        Member { role: MemberRole::Member, grant: None, is_new: false, signer: None }
+    }
 }
 
 impl OverlayModel {
