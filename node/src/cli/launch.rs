@@ -391,6 +391,7 @@ mod tests {
     #[test]
     fn the_node_is_probed_in_the_data_directory_of_its_own_flags() {
         let global = GlobalArgs {
+            seed: None,
             data_dir: Some("/of/the/launcher".into()),
             json: false,
             color: clap::ColorChoice::Never,

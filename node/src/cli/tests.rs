@@ -8,6 +8,7 @@ use updraft_protocol::ticket::Ticket;
 use super::output::capture;
 use super::*;
 use crate::control::client::ApiClient;
+use crate::control::members::TicketRequest;
 use crate::control::messages::{
     ApiRequest, ApiResponse, ErrorBody, ErrorCode, EventView, ProgressPhase, RequestProgress, ResponseLine,
 };
@@ -182,7 +183,7 @@ fn membership_arguments_become_the_matching_request() {
     let (editor, year) = (vec!["editor".parse().expect("a name")], NonZeroU32::new(31_536_000));
     let ticket = TicketRequest {
         name: Some(label("acme")),
-        products: editor.clone(),
+        products: vec!["editor".parse().expect("a name")],
         valid_for_s: year,
         member_for_s: NonZeroU32::new(600),
         once: true,

@@ -53,7 +53,7 @@ mod tests {
         let all = [Entitlement::NONE, editor(&["stable"]), editor(&["stable", "beta"]), editor(&[]), Entitlement::All];
         for (at, one) in all.iter().enumerate() {
             let included: Vec<bool> = all.iter().map(|other| one.includes(other)).collect();
-            assert_eq!(included, Vec::from_iter((0..all.len()).map(|other| other <= at)), "{one:?}");
+            assert_eq!(included, (0..all.len()).map(|other| other <= at).collect::<Vec<_>>(), "{one:?}");
         }
     }
 }

@@ -35,8 +35,24 @@ pub struct TestKeys {
 
 impl TestKeys {
     pub fn key(&self, role: &RoleName) -> SigningKey {
-        let generation = self.replaced.get(role).copied().unwrap_or_default();
+        Self::generation(role, self.replaced.get(role).copied().unwrap_or_default())
+    }
+
+    fn generation(role: &RoleName, generation: u32) -> SigningKey {
         SigningKey::from_seed(*Digest::of(format!("{generation}{role}").as_bytes()).as_bytes())
+    }
+
+    /// All keys that a role has had, the current one last.
+    pub(crate) fn all(&self, role: &RoleName) -> Vec<SigningKey> {
+        (0..=self.replaced.get(role).copied().unwrap_or_default())
+            .map(|number| Self::generation(role, number))
+            .collect()
+    }
+
+    /// Replaces the key of a role, and returns the new one.
+    pub(crate) fn replace(&mut self, role: &RoleName) -> SigningKey {
+        *self.replaced.entry(role.clone()).or_default() += 1;
+        self.key(role)
     }
 }
 

@@ -17,6 +17,7 @@ use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::BlockRange;
 
 pub use self::disk_faults::InstallBackup;
+pub use self::recovery::SeedBackup;
 use self::runtime::RuntimeModel;
 pub use self::runtime::{Observation, ObservedEvent};
 use self::stored::{EngineStart, StoredState};
@@ -32,6 +33,7 @@ mod control;
 mod disk_faults;
 mod installs;
 mod members;
+mod recovery;
 mod runtime;
 mod stored;
 

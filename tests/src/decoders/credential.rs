@@ -59,9 +59,9 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
     let over = TicketClaims { until: Some(now().plus_days(-1)), ..claims("acme") };
     let shown = [
         Credential::default(),
-        Credential { grant: grant(endless.clone()), claim: None },
-        Credential { grant: None, claim: claim(&endless) },
-        Credential { grant: grant(over.clone()), claim: claim(&over) },
+        Credential { grant: grant(endless.clone()), claim: None, ..Credential::default() },
+        Credential { grant: None, claim: claim(&endless), ..Credential::default() },
+        Credential { grant: grant(over.clone()), claim: claim(&over), ..Credential::default() },
     ];
     let answers = [Answer::Refused(Refusal::Revoked), Answer::Welcome(shown[1].clone())];
     let shown = shown.iter().map(|shown| serde_json::to_vec(shown).expect("plain data"));

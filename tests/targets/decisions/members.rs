@@ -8,7 +8,9 @@ use updraft_simulation::virtual_network::VirtualNetwork;
 
 mod access_list;
 mod keys;
+mod model;
 mod products;
+mod register;
 mod returning_seed;
 mod second_seed;
 mod tickets;

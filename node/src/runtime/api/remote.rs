@@ -53,7 +53,7 @@ fn authorize(claims: &TicketClaims, mut request: ApiRequest) -> Result<ApiReques
         | ApiRequest::History { .. }
         | ApiRequest::Channels { .. } => {}
         ApiRequest::Fleet(query) => {
-            (query.limit, query.scope) = (query.limit.min(MAX_REMOTE_NODES), Some(Box::new(claims.clone())))
+            (query.limit, query.scope) = (query.limit.min(MAX_REMOTE_NODES), Some(Box::new(claims.clone())));
         }
         ApiRequest::ChangeChannel(request) => {
             let is_promotion = |settings: &ChannelSettings| {
@@ -89,7 +89,7 @@ fn redact(claims: &TicketClaims, response: &mut ApiResponse) {
         ApiResponse::Channels(view) => view.channels.retain(|row| claims.covers_channel(&row.product, &row.channel)),
         ApiResponse::Releases(view) => view.releases.retain(|row| claims.covers(&row.product)),
         ApiResponse::History(view) => {
-            view.entries.retain(|row| row.product.as_ref().is_some_and(|product| claims.covers(product)))
+            view.entries.retain(|row| row.product.as_ref().is_some_and(|product| claims.covers(product)));
         }
         ApiResponse::Status(view) => (view.subscriptions, view.artifacts, view.warnings) = Default::default(),
         _ => {}

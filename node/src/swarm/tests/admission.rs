@@ -116,8 +116,8 @@ async fn oversized_and_malformed_credentials_get_no_response() {
 async fn newcomer(seeds: &[&PeerId]) -> SwarmNode {
     let identity = identity(2);
     let peer = identity.peer_id();
-    let claim = TicketSecret::new(&claims(), &repository(), &members_key()).claim(&peer);
-    let credential = Credential { grant: None, claim: Some(claim) };
+    let claim = TicketSecret::new(&claims(), None, &repository(), &members_key()).claim(&peer);
+    let credential = Credential { claim: Some(claim), ..Credential::default() };
     let seeds = seeds.iter().map(|seed| (*seed).clone()).collect();
     SwarmNode::with_policy(
         &config(identity, &[TCP]),

@@ -124,14 +124,19 @@ pub(super) fn claims() -> TicketClaims {
 pub(super) fn policy(peer: &PeerId, role: MemberRole) -> AdmissionPolicy {
     let grant = Grant { role, claims: claims(), expires: None, serial: 0 };
     let grant = grant.sign(GrantSubject::Machine(peer), &repository(), &members_key());
-    let register = EnrolmentRegister { members: Arc::default(), used: Arc::default(), is_up_to_date: true };
+    let register = EnrolmentRegister {
+        members: Arc::default(),
+        used: Arc::default(),
+        is_up_to_date: true,
+        ..EnrolmentRegister::default()
+    };
     AdmissionPolicy {
         repository: repository(),
         keys: vec![members_key().public()],
         not_before: UtcTime::from_unix(0),
         admits_guests: false,
         role,
-        credential: Credential { grant: Some(grant), claim: None },
+        credential: Credential { grant: Some(grant), claim: None, ..Credential::default() },
         seeds: BTreeSet::new(),
         revoked: Arc::default(),
         register: (role == MemberRole::Seed).then_some(register),

@@ -1,13 +1,14 @@
 //! Admission: the policies of both nodes decide whether a session begins, as in the network shell.
 
-use updraft_engine::io::{DiscoverySource, Input, SwarmInput};
+use updraft_engine::io::{DiscoverySource, Input, SwarmInput, WaitingMachine};
 use updraft_protocol::key::{PublicKey, SigningKey};
-use updraft_protocol::members::{AdmissionPolicy, ChannelBrake, Grant, GrantSubject, Member, Refusal};
+use updraft_protocol::members::{AdmissionPolicy, ChannelBrake, Credential, Grant, GrantSubject, Member, Refusal};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::ControlMessage;
 use updraft_protocol::tuf::RoleName;
 
 use super::VirtualNetwork;
+use super::recovery::host_of;
 
 impl VirtualNetwork {
     /// The admission policy of a node.
@@ -15,23 +16,45 @@ impl VirtualNetwork {
         self.nodes[index].admission.as_ref().expect("an engine says so before anything else")
     }
 
-    /// Whether a node admits `other`.
-    fn admit(&self, index: usize, other: usize) -> Result<Member, Refusal> {
-        let private_keys = |wanted: &[PublicKey]| -> Vec<SigningKey> {
-            let key = self.keys.key(&RoleName::members());
-            if wanted.contains(&key.public()) { vec![key] } else { Vec::new() }
+    fn private_keys(&self, wanted: &[PublicKey]) -> Vec<SigningKey> {
+        self.keys.all(&RoleName::members()).into_iter().filter(|key| wanted.contains(&key.public())).collect()
+    }
+
+    /// Whether a node admits `other`, which shows this credential.
+    fn admit(&self, index: usize, other: usize, shown: &Credential) -> Result<Member, Refusal> {
+        self.admission(index).admit(&self.nodes[other].id, shown, self.wall(), &|wanted| self.private_keys(wanted))
+    }
+
+    /// The handshake of a dial from `client` to `server`. Returns how each sees the other.
+    fn shake_hands(&mut self, client: usize, server: usize) -> Result<(Member, Member), Refusal> {
+        let (peer, shown) = (self.nodes[client].id.clone(), &self.admission(client).credential);
+        let refusal = match self.admit(server, client, shown) {
+            Ok(here) => {
+                let response = self.admission(server).credential_for(&peer, shown);
+                return Ok((self.admit(client, server, &response).map_err(|_| Refusal::Unknown)?, here));
+            }
+            Err(refusal) => refusal,
         };
-        self.admission(index).admit(
-            &self.nodes[other].id,
-            &self.admission(other).credential,
-            self.wall(),
-            &private_keys,
-        )
+        let private_keys = |wanted: &[PublicKey]| self.private_keys(wanted);
+        if let Some(machine) = WaitingMachine::of(self.admission(server), &peer, shown, None, refusal, &private_keys) {
+            self.later(server, SwarmInput::Refused { peer, machine: Box::new(machine) });
+        }
+        Err(refusal)
     }
 
     pub(super) fn dial(&mut self, index: usize, peer: PeerId, addresses: Vec<String>) {
         let me = self.nodes[index].id.clone();
-        let target = self.by_id.get(&peer).copied();
+        let mut target = self.by_id.get(&peer).copied();
+        let is_at =
+            |node: usize| addresses.iter().any(|address| host_of(address) == host_of(&self.nodes[node].address));
+        if target != Some(0) && is_at(0) {
+            // A recovered seed has another identity at its old address.
+            target = target.filter(|thief| is_at(*thief));
+            if self.reaches(index, 0) {
+                let (found, address) = (self.nodes[0].id.clone(), host_of(&self.nodes[0].address).to_owned());
+                self.later(index, SwarmInput::WrongPeer { expected: peer.clone(), found, address });
+            }
+        }
         if self.session(index, &peer).is_some() {
             return;
         }
@@ -44,11 +67,7 @@ impl VirtualNetwork {
         };
         // The dialled node decides first, and shows no credentials to a node that it refuses. Only that node learns the
         // reason.
-        let judged = self.admit(other, index).and_then(|here| {
-            let there = self.admit(index, other).map_err(|_| Refusal::Unknown)?;
-            Ok((there, here))
-        });
-        let (there, here) = match judged {
+        let (there, here) = match self.shake_hands(index, other) {
             Ok(members) => members,
             Err(refusal) => {
                 let (reason, refusal) = (refusal.to_string(), Some(refusal));

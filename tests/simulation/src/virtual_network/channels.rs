@@ -37,7 +37,7 @@ impl VirtualNetwork {
         self.input(0, Input::ArtifactAdded(manifest));
     }
 
-    fn apply_signed(&mut self, signed: SignedMetadata) {
+    pub(super) fn apply_signed(&mut self, signed: SignedMetadata) {
         self.nodes[0].files.extend(signed.files.iter().cloned());
         self.input(0, Input::Published { head: signed.head, files: signed.files });
     }

@@ -1,9 +1,10 @@
 //! The interface through which a test drives and observes membership.
 
 use rand::RngExt as _;
+use updraft_engine::EngineConfig;
 use updraft_engine::io::{Input, MembershipRecord};
 use updraft_protocol::digest::Digest;
-use updraft_protocol::members::{DEFAULT_TICKET, RevocationTarget, TicketClaims};
+use updraft_protocol::members::{DEFAULT_TICKET, Revocation, RevocationTarget, TicketClaims};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::ticket::Ticket;
 
@@ -18,21 +19,45 @@ const MAX_KNOWN_PEERS: usize = 8;
 impl VirtualNetwork {
     /// Adds a node that is already enrolled, and knows some of the earlier nodes. It needs no seed.
     pub fn add_member(&mut self, repository: &TestRepository) -> usize {
+        self.add_granted(repository, claims(DEFAULT_TICKET))
+    }
+
+    /// Like [`VirtualNetwork::add_member`], with a grant for these claims.
+    pub fn add_granted(&mut self, repository: &TestRepository, claims: TicketClaims) -> usize {
         let index = self.nodes.len();
         let met = if index > 1 { MAX_KNOWN_PEERS } else { 0 };
         let met = (0..met)
             .map(|_| self.simulator.rng.random_range(1..index))
             .map(|other| (peer_id(other), vec![address(other)]));
         let peers = met.collect();
-        let grant = Some(repository.grant(&peer_id(index), claims(DEFAULT_TICKET), self.wall()));
+        let ticket = repository.ticket_with(&claims, vec![address(0)]);
+        let grant = Some(repository.grant(&peer_id(index), claims, self.wall()));
         let membership = MembershipRecord { grant, ..MembershipRecord::default() };
         let kept = StoredState { disk: repository.disk(), membership, peers, ..StoredState::default() };
-        self.add_node(repository, Some(repository.ticket(vec![address(0)])), kept, true)
+        self.add_node(repository, Some(ticket), kept, true)
     }
 
     /// Adds a node that enrols at the seed, with a ticket that has these claims.
     pub fn add_by(&mut self, repository: &TestRepository, claims: &TicketClaims) -> usize {
         self.add_with(repository, repository.ticket_with(claims, vec![address(0)]), true)
+    }
+
+    /// Like [`VirtualNetwork::add_by`], with other settings.
+    pub fn add_as(
+        &mut self,
+        repository: &TestRepository,
+        claims: &TicketClaims,
+        configure: impl FnOnce(&mut EngineConfig),
+    ) -> usize {
+        self.add_node_as(repository, StoredState::default(), true, |config| {
+            config.ticket = Some(repository.ticket_with(claims, vec![address(0)]));
+            configure(config);
+        })
+    }
+
+    /// Revokes `target` with the seed's current key, as the operator of this node.
+    pub fn revoke_at(&mut self, index: usize, target: RevocationTarget) {
+        self.sign_revocations(index, &[Revocation { target, at: self.wall() }]);
     }
 
     /// Restarts a node with a ticket that has these claims.

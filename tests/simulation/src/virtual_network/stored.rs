@@ -7,11 +7,13 @@ use rand::RngExt as _;
 use semver::Version;
 use updraft_engine::install::{Recovered, SubscriptionSpec};
 use updraft_engine::io::{
-    ActivationSettings, Effect, Input, MembershipRecord, NodeRecord, Now, SaveItem, SavedState, StoreEffect, TurnRecord,
+    ActivationSettings, Effect, Input, MembershipRecord, NodeRecord, Now, SaveItem, SavedState, StoreEffect,
+    TicketRecord, TurnRecord,
 };
 use updraft_engine::{Engine, EngineConfig};
 use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::manifest::Manifest;
+use updraft_protocol::members::MachineOverrides;
 use updraft_protocol::peer::PeerId;
 
 use super::VirtualNetwork;
@@ -25,6 +27,9 @@ pub(super) struct StoredState {
     pub(super) peers: BTreeMap<PeerId, Vec<String>>,
     /// On a seed: the machines of the fleet.
     pub(super) machines: BTreeMap<PeerId, NodeRecord>,
+    /// On a seed: its register.
+    pub(super) tickets: BTreeMap<u64, TicketRecord>,
+    pub(super) overrides: BTreeMap<PeerId, MachineOverrides>,
     /// On a seed: the machines whose turn it is.
     pub(super) turns: BTreeMap<PeerId, TurnRecord>,
     /// The artifacts in the store.
@@ -66,7 +71,12 @@ impl StoredState {
             StoreEffect::SaveNodes { kept: stored, forgotten } => {
                 self.machines.extend(stored.iter().cloned());
                 self.machines.retain(|peer, _| !forgotten.contains(peer));
+                self.overrides.retain(|peer, _| !forgotten.contains(peer));
             }
+            StoreEffect::SaveTickets(records) => {
+                self.tickets.extend(records.iter().map(|record| (record.key(), record.clone())))
+            }
+            StoreEffect::SaveOverrides(all) => self.overrides.extend(all.iter().cloned()),
             StoreEffect::SaveTurn { peer, turn: Some(turn), .. } => drop(self.turns.insert(peer.clone(), turn.clone())),
             StoreEffect::SaveTurn { peer, turn: None, .. } => drop(self.turns.remove(peer)),
             _ => {}
@@ -119,11 +129,16 @@ impl VirtualNetwork {
         let (engine, effects) = start.engine();
         let nodes = start.stored.machines.clone().into_iter().collect();
         let turns = start.stored.turns.clone();
+        let (tickets, overrides) =
+            (start.stored.tickets.values().cloned().collect(), start.stored.overrides.clone().into_iter().collect());
         let node = &mut self.nodes[index];
         node.stored.clone_from(&start.stored);
         (node.engine, node.start, node.log) = (engine, start, Vec::new());
         (node.online, node.is_off) = (true, false);
         self.apply_effects(index, effects);
-        self.input(index, Input::Restore(Box::new(SavedState { nodes, turns, is_copy, ..SavedState::default() })));
+        self.input(
+            index,
+            Input::Restore(Box::new(SavedState { nodes, tickets, overrides, turns, is_copy, ..SavedState::default() })),
+        );
     }
 }

@@ -17,6 +17,8 @@ use crate::fleet::tally::{ChannelFollower, ChannelRules, TicketKey};
 use crate::io::samples;
 use crate::publish::policy::{add_offer, new_channel};
 
+mod tickets;
+
 const PLAN: &str = "ring=lab@now,100@+1h";
 const HOUR_S: i64 = 3_600;
 

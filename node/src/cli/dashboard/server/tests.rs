@@ -8,7 +8,7 @@ fn dashboard(may_change: bool) -> (tempfile::TempDir, DashboardState) {
     let directory = tempfile::tempdir().expect("a directory");
     let access = DashboardAuth::new().expect("random numbers");
     let data_dir = directory.path().to_owned();
-    (directory, DashboardState { auth: access, proxy: None, data_dir, may_change, cache: Mutex::default() })
+    (directory, DashboardState { seed: None, auth: access, proxy: None, data_dir, may_change, cache: Mutex::default() })
 }
 
 fn request(method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> Request {
