@@ -29,6 +29,10 @@ pub(super) struct InstallAttempt {
     pub(super) irreversible_since: Option<Version>,
     /// Whether `to` is Updraft itself, and has yet to reach another node as its predecessor did.
     pub(super) needs_neighbour: bool,
+    /// Whether a yank still cancels the attempt: it has drained the running release at most.
+    pub(super) is_cancellable: bool,
+    /// Whether the channel had yanked `to` at the last plan.
+    pub(super) is_yanked: bool,
     pub(super) state: AttemptState,
 }
 
@@ -75,6 +79,8 @@ impl InstallAttempt {
             failure_output: String::new(),
             irreversible_since: None,
             needs_neighbour: false,
+            is_cancellable: false,
+            is_yanked: false,
             state,
         }
     }

@@ -92,6 +92,10 @@ impl Subscription {
         if let Some(view) = context.view {
             self.track_source_channel(view);
             self.identify_adopted(view, context.platform);
+            if let Some(attempt) = &mut self.attempt {
+                let policy = view.policy(&self.spec.product, &self.spec.channel).ok().flatten();
+                attempt.is_yanked = policy.is_some_and(|policy| policy.yanked.contains(&attempt.to.version));
+            }
         }
         loop {
             let input = PlanInput { is_installed_stored, ..self.plan_input(context) };
@@ -193,6 +197,10 @@ impl Subscription {
                 if self.install_request().is_some() {
                     self.unhold(Some(&version));
                 }
+                if let Some(attempt) = &mut self.attempt {
+                    // A repair restores the release that runs, even a yanked one.
+                    attempt.is_cancellable = attempt.cause != InstallCause::Repair;
+                }
                 self.switch(false, now.mono_ms);
             }
         }
@@ -223,8 +231,9 @@ impl Subscription {
         let release = self.attempt.as_ref().map(|attempt| &attempt.to).or(self.installed.as_ref())?;
         // The turn lasts until the machine is back in service, or is known to be unhealthy.
         let is_returning = self.is_out_of_service && self.monitor.is_some() && self.fault.is_none();
-        let has_begun =
-            (self.is_switching() || is_returning) && (self.installed.is_some() || self.predecessor.is_some());
+        // After a restart, the release that an irreversible one replaces no longer counts as installed.
+        let replaced = self.installed.as_ref().or(self.attempt.as_ref().and_then(|attempt| attempt.from.as_ref()));
+        let has_begun = (self.is_switching() || is_returning) && (replaced.is_some() || self.predecessor.is_some());
         let is_next = matches!(self.pending_change(), Some((_, Some(GateName::Turn)) | (InstallCause::Replace, None)));
         (self.takes_turns && (has_begun || is_next)).then_some((&release.version, has_begun))
     }

@@ -58,6 +58,12 @@ impl Subscription {
             return;
         }
         let Some(attempt) = &self.attempt else { return };
+        if attempt.is_cancellable && attempt.is_yanked {
+            // A drain takes minutes, and the yanked release's migration may have no way back.
+            self.drop_attempt();
+            self.collect();
+            return self.begin_monitor(None, false, now_ms);
+        }
         if let Err(failure) = result.map_err(|failure| failure.of_step(step)) {
             if step == ReleaseStep::BeforeStart && !attempt.is_going_back() {
                 return self.start_failed(failure, now_ms);

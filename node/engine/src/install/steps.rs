@@ -156,7 +156,8 @@ impl Subscription {
     }
 
     pub(super) fn switch_link(&mut self, target_is_running: bool) {
-        let Some(attempt) = &self.attempt else { return };
+        let Some(attempt) = &mut self.attempt else { return };
+        attempt.is_cancellable = false;
         let (transaction, release_dir) = (attempt.transaction.clone(), attempt.to.release_dir.clone());
         let is_new = !attempt.cause.is_rollback();
         self.enter(AttemptState::Switching { target_is_running });
