@@ -237,7 +237,7 @@ impl HistoryDriver {
                     self.model.attempt_ended(machine, release_of(version), false, head_version);
                 }
                 ObservedEvent::Abandoned(version) => self.model.abandoned(machine, release_of(version), head_version),
-                ObservedEvent::Step(ReleaseStep::BeforeStop, _) => self.model.drained(machine),
+                ObservedEvent::Step(ReleaseStep::BeforeStop, _) => self.model.drained(machine, head_version),
                 ObservedEvent::Step(ReleaseStep::BeforeStart, version) => {
                     self.model.migrated(machine, release_of(version));
                 }

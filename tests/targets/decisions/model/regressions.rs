@@ -5,8 +5,8 @@ use updraft_simulation::virtual_network::ObservedEvent;
 
 use super::driver::play;
 use super::history::{
-    ChannelCommand, DiskFault, FleetHistory, HistoryStep, MINUTE_MS, MachineAction, MachineId, MachineSpec,
-    ReleaseCommand, ReleaseHealth, ReleaseSpec, RolloutPlan, SECOND_MS, StopKind,
+    ChannelCommand, DeploymentRing, DiskFault, FleetHistory, HOUR_MS, HistoryStep, MINUTE_MS, MachineAction, MachineId,
+    MachineSet, MachineSpec, ReleaseCommand, ReleaseHealth, ReleaseSpec, RolloutPlan, SECOND_MS, StopKind,
 };
 use super::transcript::{RunTranscript, TranscriptEntry};
 
@@ -14,6 +14,12 @@ const PUBLISH: HistoryStep = HistoryStep::Publish(ReleaseSpec::PLAIN);
 const PUBLISH_BAD: HistoryStep = HistoryStep::Publish(ReleaseSpec { health: ReleaseHealth::Bad, ..ReleaseSpec::PLAIN });
 const YANK: HistoryStep = HistoryStep::Channel(ChannelCommand::OnRelease(0, ReleaseCommand::Yank));
 const UNDO_YANK: HistoryStep = HistoryStep::Channel(ChannelCommand::OnRelease(0, ReleaseCommand::UndoYank));
+const ONE_AT_A_TIME: HistoryStep = HistoryStep::Channel(ChannelCommand::SetTurns(Some(1)));
+const ALL_AT_ONCE: HistoryStep = HistoryStep::Channel(ChannelCommand::SetTurns(None));
+const ASSIGN: HistoryStep = HistoryStep::Channel(ChannelCommand::Assign(DeploymentRing::Shop));
+const PUBLISH_IRREVERSIBLE: HistoryStep =
+    HistoryStep::Publish(ReleaseSpec { is_irreversible: true, ..ReleaseSpec::PLAIN });
+const WITH_STEPS: MachineSpec = MachineSpec { has_steps: true, ..MachineSpec::PLAIN };
 const LONG_WAIT: HistoryStep = HistoryStep::Wait { ms: 2 * MINUTE_MS };
 /// Ends within the probation of a release that was just published.
 const SHORT_WAIT: HistoryStep = HistoryStep::Wait { ms: 10 * SECOND_MS };
@@ -114,4 +120,56 @@ fn a_first_release_that_is_yanked_on_probation_stays_in_the_views() {
 #[test]
 fn a_machine_does_not_roll_back_to_a_yanked_release() {
     check(&[MachineSpec::PLAIN], &[YANK, PUBLISH, LONG_WAIT, HistoryStep::Machine(0, MachineAction::Rollback)]);
+}
+
+#[test]
+fn a_machine_keeps_its_turn_after_a_power_loss_in_the_probation_of_an_irreversible_release() {
+    for machine in 0..2 {
+        let power_loss = HistoryStep::Machine(machine, MachineAction::Restart(StopKind::PowerLoss));
+        check(&[MachineSpec::PLAIN; 2], &[ONE_AT_A_TIME, PUBLISH_IRREVERSIBLE, SHORT_WAIT, power_loss]);
+    }
+}
+
+#[test]
+fn a_removal_waits_for_a_machine_that_resumes_the_probation_of_an_irreversible_release() {
+    let machines = [MachineSpec::PLAIN, MachineSpec { needs_assignment: true, ..MachineSpec::PLAIN }];
+    let (stop, wait) =
+        (HistoryStep::Machine(0, MachineAction::Stop(StopKind::PowerLoss)), HistoryStep::Wait { ms: 2 * HOUR_MS });
+    let unassign = HistoryStep::Channel(ChannelCommand::Unassign(DeploymentRing::Shop));
+    check(&machines, &[ASSIGN, ONE_AT_A_TIME, PUBLISH_IRREVERSIBLE, SHORT_WAIT, stop, wait, unassign]);
+}
+
+/// The waiting machine begins its drain with the first of two heads that arrive together.
+#[test]
+fn a_newer_release_does_not_cancel_an_install_during_its_drain() {
+    check(&[WITH_STEPS; 2], &[ONE_AT_A_TIME, PUBLISH, SHORT_WAIT, ALL_AT_ONCE, PUBLISH]);
+}
+
+#[test]
+fn a_yank_cancels_an_install_during_its_drain() {
+    check(&[WITH_STEPS; 2], &[ONE_AT_A_TIME, PUBLISH, SHORT_WAIT, ALL_AT_ONCE, YANK]);
+}
+
+#[test]
+fn a_machine_that_has_waited_for_an_unhealthy_one_still_waits_for_its_window() {
+    let machine = MachineSpec { has_windows: true, ..WITH_STEPS };
+    let [fill_disk, break_service] =
+        [MachineAction::SetDiskFull(true), MachineAction::SetBroken(true)].map(|fault| HistoryStep::Machine(0, fault));
+    let wait = HistoryStep::Wait { ms: 4 * HOUR_MS };
+    check(&[machine; 2], &[ONE_AT_A_TIME, LONG_WAIT, fill_disk, break_service, PUBLISH, wait]);
+}
+
+/// One of six is below the limit, but one of the five that joined before the offer is not.
+#[test]
+fn a_machine_that_joins_after_the_offer_does_not_dilute_a_failure() {
+    let publish =
+        HistoryStep::Publish(ReleaseSpec { health: ReleaseHealth::BadOn(MachineSet(1)), ..ReleaseSpec::PLAIN });
+    let (hold, unhold) = (HistoryStep::Machine(0, MachineAction::Hold), HistoryStep::Machine(0, MachineAction::Unhold));
+    // The plan's soak time keeps the offer unproven.
+    let plan = HistoryStep::Channel(ChannelCommand::SetPlan(RolloutPlan::THREE_DAYS));
+    let advance = HistoryStep::Channel(ChannelCommand::OnRelease(0, ReleaseCommand::Advance));
+    let (join, wait) = (HistoryStep::Join(MachineSpec::PLAIN), HistoryStep::Wait { ms: 2 * HOUR_MS });
+    let run = check(&[MachineSpec::PLAIN; 5], &[plan, hold, publish, advance, advance, LONG_WAIT, join, wait, unhold]);
+    let is_halt = |entry: &TranscriptEntry| matches!(entry, TranscriptEntry::Event(_, ObservedEvent::Progressed(policy, _)) if policy.is_halted(&Version::new(1, 1, 0)));
+    assert!(run.entries().any(is_halt), "{run}");
 }

@@ -23,6 +23,7 @@ impl ReferenceModel {
         let inherited = earlier.filter_map(|release| release.irreversible_since).max();
         let mut release = ReleaseModel::new(number, spec, percentiles);
         release.irreversible_since = spec.is_irreversible.then_some(number).or(inherited);
+        release.offered_ms = self.now_ms;
         self.releases.push(release);
         let plan = spec.rollout.or(self.channel.plan).unwrap_or(RolloutPlan::ALL_AT_ONCE);
         self.channel.offers.insert(number, ChannelOffer::new(plan));
@@ -94,6 +95,7 @@ impl ReferenceModel {
         if let Some(past) = channel.past.remove(&target) {
             let pass = past.has_worked().then(|| channel.pass_at(self.now_ms));
             channel.offers.insert(target, ChannelOffer { pass, ..ChannelOffer::new(RolloutPlan::ALL_AT_ONCE) });
+            self.releases[target.0].offered_ms = self.now_ms;
             // The results of the earlier offer need not count.
             self.releases[target.0].results.iter_mut().for_each(super::release::MachineResults::forget);
         }

@@ -22,6 +22,9 @@ impl MachineModel {
     }
 
     pub(super) fn forget_outages(&mut self, now_ms: u64) {
+        if !self.outages.is_empty() {
+            self.last_unhealthy_ms = now_ms;
+        }
         let outages = std::mem::take(&mut self.outages);
         let is_open =
             |outage: &ServiceOutage| outage.ended_ms.is_none_or(|ended_ms| !self.has_checked(ended_ms, now_ms));
@@ -98,9 +101,9 @@ impl ReferenceModel {
         }
     }
 
-    pub(in crate::model) fn drained(&mut self, machine: MachineId) {
+    pub(in crate::model) fn drained(&mut self, machine: MachineId, head_version: u64) {
         let host = &mut self.machines[machine.0];
-        (host.is_in_service, host.drained_ms) = (false, self.now_ms);
+        (host.is_in_service, host.drained_ms, host.drain_head_version) = (false, self.now_ms, Some(head_version));
     }
 
     pub(in crate::model) fn migrated(&mut self, machine: MachineId, release: ReleaseNumber) {
@@ -114,7 +117,8 @@ impl ReferenceModel {
             && host.attempt.is_none()
             && self.release(release).spec.health.works_on(machine);
         self.report((!is_ready && host.recovery.is_none()).then_some(RuleViolation::WrongStep { machine, release }));
-        self.machines[machine.0].is_in_service = true;
+        let host = &mut self.machines[machine.0];
+        (host.is_in_service, host.drain_head_version) = (true, None);
     }
 
     /// Checks that a machine whose service works is back in its load balancer.

@@ -65,6 +65,7 @@ impl ReferenceModel {
             None => other.last_reachable_ms,
         };
         let last_ms = self.machines.iter().map(active_ms).max()?.max(self.channel_changed_ms);
+        let last_ms = self.machines.iter().map(|other| other.last_unhealthy_ms).fold(last_ms, u64::max);
         let all_healthy = self.machines.iter().all(|other| other.outages.is_empty());
         (all_healthy && (is_rollback || (all_connected && !has_failed))).then_some(last_ms + TIMER_DEADLINE_MS)
     }

@@ -31,6 +31,9 @@ pub(super) struct MachineAttempt {
 pub(super) struct MachineModel {
     pub(super) id: MachineId,
     pub(super) spec: MachineSpec,
+    pub(super) joined_ms: u64,
+    /// Time since which the seed certainly knows the machine.
+    pub(super) known_since_ms: Option<u64>,
     pub(super) was_relabelled: bool,
     /// The release that `current` points at.
     pub(super) current: Option<ReleaseNumber>,
@@ -53,9 +56,13 @@ pub(super) struct MachineModel {
     pub(super) is_terminated: bool,
     pub(super) was_tampered_with: bool,
     pub(super) outages: Vec<ServiceOutage>,
+    /// The last time at which the seed may have taken the machine for unhealthy.
+    pub(super) last_unhealthy_ms: u64,
     /// The load balancer sends requests to the machine.
     pub(super) is_in_service: bool,
     pub(super) drained_ms: u64,
+    /// The head with which the machine began the drain for its next switch.
+    pub(super) drain_head_version: Option<u64>,
     /// The release whose migration has run since the last switch.
     pub(super) migrated: Option<ReleaseNumber>,
     /// The newest irreversible release whose data the machine has.
@@ -82,6 +89,8 @@ impl MachineModel {
         Self {
             id,
             spec,
+            joined_ms: now_ms,
+            known_since_ms: None,
             was_relabelled: false,
             current: None,
             committed: None,
@@ -96,8 +105,10 @@ impl MachineModel {
             is_terminated: false,
             was_tampered_with: false,
             outages: Vec::new(),
+            last_unhealthy_ms: 0,
             is_in_service: false,
             drained_ms: now_ms,
+            drain_head_version: None,
             migrated: None,
             min_release: None,
             is_stranded: false,
@@ -124,6 +135,7 @@ impl MachineModel {
         }
         if self.is_connected(now_ms) {
             self.last_connected_ms = now_ms;
+            self.known_since_ms.get_or_insert(now_ms);
         }
     }
 

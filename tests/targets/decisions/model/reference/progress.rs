@@ -6,7 +6,7 @@ use super::channel::ChannelOffer;
 use super::machine::MachineModel;
 use super::release::ReleaseModel;
 use super::{CONNECT_DEADLINE_MS, REPORT_DEADLINE_MS, ROUNDING_TOLERANCE_MS, ReferenceModel, TIMER_DEADLINE_MS};
-use crate::model::history::{DAY_MS, HOUR_MS, ReleaseNumber};
+use crate::model::history::{DAY_MS, HOUR_MS, ReleaseNumber, SECOND_MS};
 use crate::model::violation::RuleViolation;
 
 /// The default failure rate that stops a rollout.
@@ -80,6 +80,9 @@ struct ShareBounds {
     /// The seed may wait for the machine, or have a result of it.
     may_count: bool,
     must_count: bool,
+    /// The seed may have known the machine before the offer.
+    may_be_established: bool,
+    must_be_established: bool,
     may_be_canary: bool,
     is_connected: bool,
     may_have_passed: bool,
@@ -165,14 +168,22 @@ impl OfferBounds {
         })
     }
 
+    /// Whether the failure rate may be at the limit: of a build, or of enough machines that joined before the offer.
+    /// All machines have one ticket, whose rate is never above that of every build.
     fn may_be_failing(&self) -> bool {
-        self.builds().any(|build| {
-            let failures = count(build, |share| self.may_be_reached(share) && share.may_have_failed);
-            is_too_many(
-                failures,
-                failures + count(build, |share| self.counted(share) == Some(true) && !share.may_have_failed),
-            )
-        })
+        let may_fail = |share: &ShareBounds| self.may_be_reached(share) && share.may_have_failed;
+        let must_succeed = |share: &ShareBounds| self.counted(share) == Some(true) && !share.may_have_failed;
+        let may_build_fail = |build: &[ShareBounds]| {
+            let failures = count(build, may_fail);
+            is_too_many(failures, failures + count(build, must_succeed))
+        };
+        let failures = count(&self.shares, |share| share.may_be_established && may_fail(share));
+        let successes = count(&self.shares, |share| share.must_be_established && must_succeed(share));
+        let max_results = count(&self.shares, |share| {
+            share.may_be_established && self.may_be_reached(share) && (share.may_have_passed || share.may_have_failed)
+        });
+        self.builds().any(may_build_fail)
+            || (max_results >= HALT_MIN_RESULTS && is_too_many(failures, failures + successes))
     }
 
     /// The time for which the offer must have been good before it can be proven.
@@ -250,6 +261,9 @@ impl ReferenceModel {
             stages: [rings[0], rings[rings.len() - 1]].map(|ring| offer.stage_of(ring, percentile)),
             may_count: !is_excused || results.may_have_passed || may_have_failed || results.has_ever_failed,
             must_count: is_expected || results.reported().is_some(),
+            // The seed's times are whole seconds.
+            may_be_established: host.joined_ms <= release.offered_ms + SECOND_MS,
+            must_be_established: host.known_since_ms.is_some_and(|since_ms| since_ms <= release.offered_ms),
             may_be_canary: has_begun || may_have_failed || !self.has_elapsed(host.last_reachable_ms, TIMER_DEADLINE_MS),
             is_connected,
             may_have_passed: results.may_have_passed || host.committed == Some(release.number),

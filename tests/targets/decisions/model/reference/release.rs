@@ -55,11 +55,21 @@ pub(super) struct ReleaseModel {
     /// The newest irreversible release whose migration this one contains.
     pub(super) irreversible_since: Option<ReleaseNumber>,
     pub(super) forgiven_ms: Option<u64>,
+    /// Time at which the release last entered the list of offers.
+    pub(super) offered_ms: u64,
 }
 
 impl ReleaseModel {
     pub(super) fn new(number: ReleaseNumber, spec: ReleaseSpec, percentiles: Vec<[u16; MAX_MACHINES]>) -> Self {
-        Self { number, spec, percentiles, results: Default::default(), irreversible_since: None, forgiven_ms: None }
+        Self {
+            number,
+            spec,
+            percentiles,
+            results: Default::default(),
+            irreversible_since: None,
+            forgiven_ms: None,
+            offered_ms: 0,
+        }
     }
 
     /// The lowest release from which a machine may update to this one.

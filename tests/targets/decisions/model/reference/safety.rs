@@ -123,6 +123,7 @@ impl ReferenceModel {
     /// Checks and adopts a switch of `current`.
     pub(in crate::model) fn switched(&mut self, machine: MachineId, release: ReleaseNumber, head_version: u64) {
         let known = self.known_channel(head_version);
+        let drain_head_version = self.machines[machine.0].drain_head_version.take();
         let host = &self.machines[machine.0];
         let must_leave =
             |from: &ReleaseNumber| known.yanked.contains(from) || !self.release(*from).spec.health.works_on(machine);
@@ -154,7 +155,10 @@ impl ReferenceModel {
             self.report(from.map(|from| RuleViolation::NeedlessRevert { machine, from }));
             self.machines[machine.0].attempt = None;
         } else {
-            self.begin_attempt(machine, release, &known, head_version);
+            // An install begins with its drain. From then on, only a yank stops it.
+            let is_yanked = drain_head_version.is_some() && known.yanked.contains(&release);
+            self.report(is_yanked.then_some(RuleViolation::ForbiddenInstall(machine, release, InstallBar::Yanked)));
+            self.begin_attempt(machine, release, drain_head_version.unwrap_or(head_version));
         }
         let host = &mut self.machines[machine.0];
         (host.current, host.attempted_ms, host.migrated) = (Some(release), self.now_ms, None);
@@ -162,8 +166,8 @@ impl ReferenceModel {
         host.end_outage(self.now_ms);
     }
 
-    fn begin_attempt(&mut self, machine: MachineId, release: ReleaseNumber, known: &ChannelState, head_version: u64) {
-        let host = &self.machines[machine.0];
+    fn begin_attempt(&mut self, machine: MachineId, release: ReleaseNumber, head_version: u64) {
+        let (known, host) = (&self.known_channel(head_version), &self.machines[machine.0]);
         let view = MachineView { model: self, host, known, committed: host.committed };
         let mut beliefs = host.recovery.iter().flatten();
         let is_believed =
@@ -270,6 +274,7 @@ impl ReferenceModel {
         let host = &mut self.machines[machine.0];
         (host.current, host.committed, host.attempt, host.holds) = (None, None, None, MachineHolds::default());
         (host.attempted_ms, host.min_release, host.is_stranded) = (self.now_ms, None, false);
+        host.drain_head_version = None;
         host.end_outage(self.now_ms);
         host.note_change(self.now_ms);
         for release in &mut self.releases {
