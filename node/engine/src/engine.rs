@@ -60,7 +60,7 @@ mod views;
 
 pub use self::downloads::retention::InventoryEntry;
 pub use self::downloads::web_seeds::WebSeedView;
-pub use self::members::terms_text;
+pub use self::members::{check_terms, terms_text};
 pub use self::pushes::PushReadiness;
 pub use self::trust::signing::SigningReadiness;
 pub use self::views::{PeerView, UpdateClient};

@@ -31,5 +31,5 @@ pub mod transfer;
 
 pub use self::engine::{
     Engine, EngineConfig, InventoryEntry, PeerView, PushReadiness, RateLimitCounts, RestoredState, SigningReadiness,
-    UpdateClient, WebSeedView, terms_text,
+    UpdateClient, WebSeedView, check_terms, terms_text,
 };

@@ -203,15 +203,15 @@ impl AdmissionPolicy {
     }
 
     /// Whether a node was admitted by the signature of a key that has been replaced since. A thief may have that key.
-    pub fn is_stale(&self, member: &Member) -> bool {
-        member.role != MemberRole::Seed && member.signer.as_ref().is_some_and(|signer| !self.keys.contains(signer))
+    pub fn is_stale(&self, peer: &PeerId, member: &Member) -> bool {
+        !self.seeds.contains(peer) && member.signer.as_ref().is_some_and(|signer| !self.keys.contains(signer))
     }
 
     /// The releases that an admitted node may fetch.
-    pub fn entitlement_of(&self, member: &Member) -> Entitlement {
+    pub fn entitlement_of(&self, peer: &PeerId, member: &Member) -> Entitlement {
         let whole = |product: &_| (Clone::clone(product), BTreeSet::new());
         match &member.grant {
-            _ if self.is_stale(member) => Entitlement::NONE,
+            _ if self.is_stale(peer, member) => Entitlement::NONE,
             Some(grant) => grant.claims.entitlement(),
             None if member.role == MemberRole::Guest && !self.admits_guests => {
                 Entitlement::Only(self.revoked.list().guests.iter().map(whole).collect())

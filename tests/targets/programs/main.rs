@@ -19,6 +19,7 @@ mod limits;
 mod members;
 mod mirror;
 mod nodes;
+mod operators;
 mod push;
 mod rollout;
 mod routers;

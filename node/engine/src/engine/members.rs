@@ -21,7 +21,7 @@ use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::ControlMessage;
 
 use self::revocations::NoticeSync;
-pub use self::tickets::terms_text;
+pub use self::tickets::{check_terms, terms_text};
 use super::Engine;
 use crate::io::{Effect, EventKind, MembershipRecord, Now, StoreEffect, SwarmEffect, WaitingMachine};
 use crate::peers::{PeerSession, peer_of};
@@ -145,7 +145,7 @@ impl Engine {
     /// The releases that a neighbour may fetch.
     pub(super) fn entitlement_of(&self, peer: &PeerId) -> Entitlement {
         let admitted = self.members.policy.as_ref().zip(self.peers.member(peer));
-        admitted.map(|(policy, member)| policy.entitlement_of(member)).unwrap_or_default()
+        admitted.map(|(policy, member)| policy.entitlement_of(peer, member)).unwrap_or_default()
     }
 
     fn permits(&self, entitlement: &Entitlement, file: &Digest) -> bool {
@@ -413,7 +413,9 @@ impl Engine {
     fn end_stale_session(&mut self, now: Now) {
         let is_due = now.mono_ms >= self.members.rotated_ms + ROTATION_GRACE_MS;
         let Some(policy) = self.members.policy.as_ref().filter(|_| is_due) else { return };
-        if let Some((peer, _)) = self.peers.sessions().iter().find(|(_, session)| policy.is_stale(&session.member)) {
+        if let Some((peer, _)) =
+            self.peers.sessions().iter().find(|(peer, session)| policy.is_stale(peer, &session.member))
+        {
             self.push(SwarmEffect::Disconnect { peer: peer.clone() });
         }
     }

@@ -2,7 +2,6 @@
 
 use std::net::IpAddr;
 
-use updraft_protocol::digest::Digest;
 use updraft_protocol::key::PublicKey;
 use updraft_protocol::members::{AdmissionPolicy, Member, MemberRole, Refusal, Signed};
 use updraft_protocol::peer::PeerId;
@@ -38,7 +37,7 @@ impl HttpBackend {
             let _ = self.event_loop.input(Input::Swarm(refused)).await;
         }
         let member = verdict?;
-        let (key, voucher) = self.key_for(&policy, &member, &request.artifact).unzip();
+        let (key, voucher) = self.key_for(&policy, &member, &request).unzip();
         let must_register = is_seed && member.role == MemberRole::Member;
         let grant = if must_register { self.register(&request.peer, address, member).await? } else { None };
         let mut response = request.respond(grant, key);
@@ -47,9 +46,9 @@ impl HttpBackend {
     }
 
     /// Returns the encryption key of an artifact, if the member is entitled to the artifact's product.
-    fn key_for(&self, policy: &AdmissionPolicy, member: &Member, artifact: &Digest) -> Option<VouchedKey> {
-        let view = self.view()?;
-        let entitlement = policy.entitlement_of(member);
+    fn key_for(&self, policy: &AdmissionPolicy, member: &Member, request: &AdmissionRequest) -> Option<VouchedKey> {
+        let (view, peer, artifact) = (self.view()?, &request.peer, &request.artifact);
+        let entitlement = policy.entitlement_of(peer, member);
         // A repository that is open to guests as a whole encrypts nothing.
         let needs_key = member.role != MemberRole::Guest || !policy.admits_guests;
         let is_covered = view.owners_of(artifact).any(|(product, channel)| entitlement.permits(product, channel));

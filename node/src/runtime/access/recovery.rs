@@ -52,7 +52,9 @@ impl Runtime {
         self.handle_command(OperatorCommand::Recover { since, former_grants }).await?;
         self.barrier().await.await.map_err(failure)?.map_err(failure)?;
         let mut tickets = self.list_tickets(0)?.tickets;
-        tickets.retain(|row| row.state == TicketState::Open);
+        tickets.retain(|row| {
+            row.state == TicketState::Open || row.state == TicketState::Full && row.max_machines > Some(1)
+        });
         // Publishers and operators come first: with an old ticket, they could send a release to the thief.
         tickets.sort_by_key(|row| !row.role.is_operator());
         let restricted = self.engine.fleet().values().filter(|node| node.needs_upgrade).count();

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::num::NonZeroU32;
 
 use updraft_protocol::limits::MAX_LABELS;
-use updraft_protocol::members::{DEFAULT_TICKET, TicketClaims, TicketRole, TicketSalt, TicketSecret};
+use updraft_protocol::members::{DEFAULT_TICKET, TicketClaims, TicketSalt, TicketSecret};
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::ticket::Ticket;
 use updraft_protocol::time::UtcTime;
@@ -17,6 +17,7 @@ use crate::control::members::{ProductScope, TicketChangeRequest, TicketRequest, 
 use crate::control::messages::{ApiResponse, ErrorBody, ErrorCode};
 use crate::control::results::{TicketView, TokenView};
 use crate::control::views::Schema;
+use crate::engine::check_terms;
 use crate::engine::io::addresses::{identifies_network, ip_of};
 use crate::engine::io::scope::{AddressScope, scope_of};
 use crate::engine::io::{OperatorCommand, TicketChange, TicketRecord};
@@ -94,10 +95,6 @@ impl Runtime {
 
     fn ticket_claims(&self, request: &TicketRequest) -> Result<TicketClaims, ErrorBody> {
         let TicketRequest { products, valid_for_s, max_machines, labels, role, .. } = request.clone();
-        if role == Some(TicketRole::Customer) && max_machines.is_none() && !request.once {
-            return Err(ErrorBody::new(ErrorCode::Usage, "a customer's ticket needs a number of machines")
-                .with_hint("add --machines N"));
-        }
         let name = request.name.clone().unwrap_or_else(|| DEFAULT_TICKET.parse().expect("a valid name"));
         let terms = TicketChangeRequest { name, products, valid_for_s, max_machines, labels, role, unset: Vec::new() };
         let mut claims = self.new_claims(&terms)?;
@@ -105,6 +102,7 @@ impl Runtime {
         let default_s = claims.role.is_operator().then_some(OPERATOR_MEMBERSHIP_S);
         claims.member_for_s = request.member_for_s.map(NonZeroU32::get).or(default_s);
         claims.once = request.once.then(getrandom::u64).transpose().map_err(failure)?;
+        check_terms(&claims).map_err(|refusal| ErrorBody::new(ErrorCode::Usage, refusal.to_string()))?;
         Ok(claims)
     }
 

@@ -217,16 +217,17 @@ fn the_seed_holds_and_releases_a_machine_and_lets_it_retry() {
 #[test]
 fn the_access_list_calls_a_machine_that_is_no_neighbour_of_the_seed() {
     const MACHINES: usize = 60;
-    let mut network = VirtualNetwork::new(3).with_runtime();
+    let mut network = VirtualNetwork::new(3);
     let repository = TestRepository::new(network.wall());
     for _ in 0..=MACHINES {
         network.add(&repository, true);
     }
     let far = |n: &VirtualNetwork| (1..=MACHINES).find(|node| !n.neighbours(0).contains(node) && !n.is_alone(*node));
-    network.run_until(120_000, |_| false);
+    network.run_until(60_000, |_| false);
     let node = far(&network).expect("a seed keeps 32 neighbours");
     change(&mut network, node, MachineChange::Label([(label("ring"), Some(label("lab")))].into()));
-    assert!(network.run_until(180_000, |n| !labels_of(n, node).is_empty()));
+    network.sign_again();
+    assert!(network.run_until(70_000, |n| !labels_of(n, node).is_empty()));
 }
 
 #[test]

@@ -263,13 +263,14 @@ fn a_node_reports_its_status_only_to_its_seed() {
 }
 
 #[test]
-fn a_seed_knows_the_last_status_of_a_node() {
+fn a_seed_keeps_the_first_name_of_a_node_and_notes_the_one_that_it_claims() {
     let mut seed = ReportingMachine::new(true);
     let status = |name: &str| NodeStatus { name: name.parse().ok(), ..NodeStatus::default() };
     seed.connect(2);
     seed.receive(2, status("kiosk-4"));
     seed.receive(2, status("kiosk-5"));
-    assert_eq!(seed.engine.fleet()[&peer(2)].status, status("kiosk-5"));
+    let node = &seed.engine.fleet()[&peer(2)];
+    assert_eq!((&node.status, &node.claimed_name), (&status("kiosk-4"), &status("kiosk-5").name));
 }
 
 #[test]

@@ -150,8 +150,11 @@ impl Engine {
 
     /// Gives the members that are connected their next grants.
     pub(in crate::engine) fn renew_grants(&mut self, now: Now) {
-        let is_due = |member: &Member| member.role == MemberRole::Member && !self.is_stale(member);
-        let members = self.peers.sessions().iter().filter(|(_, session)| is_due(&session.member));
+        // The grant of a replaced key is not renewed, because a thief may have signed it.
+        let is_current = |member: &Member| member.signer.as_ref().is_none_or(|key| self.members.keys.contains(key));
+        let sessions = self.peers.sessions().iter();
+        let members =
+            sessions.filter(|(_, session)| session.member.role == MemberRole::Member && is_current(&session.member));
         let due =
             members.filter_map(|(peer, session)| Some((peer.clone(), self.next_grant(peer, &session.member, now)?)));
         for (peer, grant) in due.collect::<Vec<_>>() {
@@ -166,11 +169,6 @@ impl Engine {
                 self.push(SwarmEffect::Disconnect { peer });
             }
         }
-    }
-
-    /// Whether a node was admitted by a key that has been replaced since.
-    fn is_stale(&self, member: &Member) -> bool {
-        member.signer.as_ref().is_some_and(|signer| !self.members.keys.contains(signer))
     }
 
     /// Marks the enrolled machines for new grants after a key rotation. Other machines may come from a thief of the old

@@ -109,7 +109,7 @@ impl Machine {
     }
 
     fn meet(&mut self, number: u32, role: MemberRole) {
-        let member = Member::new(role, None, false);
+        let member = Member { signer: Some(key(1).public()), ..Member::new(role, None, false) };
         let address = format!("/ip4/192.0.2.{number}/tcp/1");
         self.hear(Input::Swarm(SwarmInput::Connected { peer: peer(number), address, outbound: true, member }));
         self.hear_from(number, ControlMessage::Hello(Hello::default()));

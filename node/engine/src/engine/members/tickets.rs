@@ -44,6 +44,22 @@ impl TicketRegister {
     }
 }
 
+/// Checks that the number of machines fits the role.
+///
+/// # Errors
+///
+/// A customer's ticket lacks a number, or an operator's has one.
+pub fn check_terms(claims: &TicketClaims) -> Result<(), CommandRefusal> {
+    let text = match (claims.role, claims.max_machines.is_some() || claims.once.is_some()) {
+        (TicketRole::Customer, false) => "a customer's ticket needs a number of machines: add --machines N",
+        (role, true) if role.is_operator() => {
+            "an operator's ticket cannot have a number of machines, because each command is one"
+        }
+        _ => return Ok(()),
+    };
+    Err(text.to_owned().into())
+}
+
 /// Describes the terms of a ticket, for the history and for tables.
 pub fn terms_text(claims: &TicketClaims) -> String {
     let scopes = claims.products.iter().flat_map(|product| match claims.channels.get(product) {
@@ -159,6 +175,9 @@ impl Engine {
         if known().any(|record| change.apply(&record.claims).role.is_operator() != record.claims.role.is_operator()) {
             return Err("a ticket is for machines or for operators, and stays so; make a new one".to_owned().into());
         }
+        for record in known() {
+            check_terms(&change.apply(&record.claims))?;
+        }
         let next = |record: &TicketRecord| {
             Some(TicketRecord { claims: changed(&record.claims)?, is_announced: false, ..record.clone() })
         };
@@ -185,7 +204,7 @@ impl Engine {
 
     /// Raises an alarm if a ticket without a limit has doubled its machines within a day. It may have leaked.
     pub(super) fn check_growth(&mut self, claims: &TicketClaims, now: UtcTime) {
-        if claims.max_machines.is_some() || claims.once.is_some() {
+        if claims.max_machines.is_some() || claims.once.is_some() || claims.role.is_operator() {
             return;
         }
         let name = &claims.ticket;

@@ -422,9 +422,8 @@ fn a_release_that_fails_on_most_machines_is_not_good() {
 }
 
 proptest! {
-    /// The sixteen votes of the day are taken.
     #[test]
-    fn newcomers_without_a_vote_neither_cause_nor_prevent_a_halt(
+    fn newcomers_vote_and_prevent_no_halt(
         honest in prop::collection::vec(any::<bool>(), 16),
         newcomers in prop::collection::vec(any::<bool>(), 0..100),
     ) {
@@ -433,12 +432,14 @@ proptest! {
         fleet.publish(1, "100@now");
         fleet.wait(1);
         honest.iter().zip(0..).for_each(|(works, machine)| fleet.report(machine, 1, outcome(*works)));
+        let all_failures = honest.iter().chain(&newcomers).filter(|works| !**works).count();
+        let is_over_the_limit = 5 * all_failures >= honest.len() + newcomers.len();
         for works in newcomers {
             let machine = fleet.join("shop");
             fleet.report(machine, 1, outcome(works));
         }
         let failures = honest.iter().filter(|works| !**works).count();
-        prop_assert_eq!(fleet.condition() == OfferCondition::Halted, failures >= 4);
+        prop_assert_eq!(fleet.condition() == OfferCondition::Halted, failures >= 4 || is_over_the_limit);
     }
 }
 

@@ -28,9 +28,9 @@ fn the_successes_of_one_ticket_hide_no_failures_of_another() {
         (join(&mut fleet, "own", TicketRole::Machine, 5), join(&mut fleet, "acme", TicketRole::Machine, 50));
     fleet.publish(1, "100@now");
     report_all(&mut fleet, &invented, InstallOutcome::Installed);
-    report_all(&mut fleet, &own[1..], InstallOutcome::Failed);
+    report_all(&mut fleet, &own[..2], InstallOutcome::Failed);
     assert_eq!(fleet.condition(), OfferCondition::Good, "too few results");
-    report_all(&mut fleet, &own[..1], InstallOutcome::Failed);
+    report_all(&mut fleet, &own[2..3], InstallOutcome::Failed);
     assert_eq!(fleet.condition(), OfferCondition::Halted);
 }
 
