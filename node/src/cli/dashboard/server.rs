@@ -121,13 +121,14 @@ impl DashboardState {
     async fn respond(&self, request: Request) -> Result<Response, AuthFailure> {
         let (head, body) = request.into_parts();
         let path = head.uri.path();
+        // The body is read before any refusal, which a proxy that is still sending would not see.
+        // An oversized body is treated like an empty one.
+        let body = to_bytes(body, MAX_BODY_BYTES).await.unwrap_or_default();
         DashboardAuth::check_origin(&head.method, path, &head.headers, self.proxy.as_ref())?;
         let user = self.proxy.as_ref().map(|proxy| proxy.user(&head.headers)).transpose()?;
         if let Some((_, kind, text)) = FILES.iter().find(|(name, ..)| *name == path) {
             return Ok(([(header::CONTENT_TYPE, *kind)], *text).into_response());
         }
-        // An oversized body is treated like an empty one.
-        let body = to_bytes(body, MAX_BODY_BYTES).await.unwrap_or_default();
         if user.is_none() {
             if (&head.method, path) == (&Method::POST, "/login") {
                 return self.login(&body);
