@@ -11,7 +11,7 @@ const GROUPS: [(&str, &str); 7] = [
     ("Monitor and troubleshoot", "status fleet dashboard history events peers doctor notify"),
     ("Install on this machine", "install rollback hold unhold verify fetch gc"),
     ("Control access", "ticket revoke token guests"),
-    ("Manage keys and trust", "key root targets metadata clock"),
+    ("Manage keys and trust", "key recover root targets metadata clock"),
     ("Get help", "man completions"),
 ];
 

@@ -41,8 +41,7 @@ pub(crate) fn run(args: RecoverArgs, global: &GlobalArgs, output: &mut Output) -
         return Err(OpenError::NotASeed(data_dir).into());
     }
     if ApiClient::connect(&data_dir).is_ok() {
-        return Err(CommandError::error("the seed runs, and gets a new identity")
-            .with_hint("stop it first: sudo systemctl stop updraft-seed"));
+        return Err(CommandError::error("the seed runs, and gets a new identity").with_hint("stop it first"));
     }
     if let Some(signed_at) = trusted.timestamp().and_then(|timestamp| timestamp.signed_at) {
         output.note(format_args!("this directory last signed at {signed_at}; later releases and changes are lost"));

@@ -44,7 +44,11 @@ pub(super) fn rotate(args: &RotateArgs, global: &GlobalArgs, output: &mut Output
         None => public_key(&generate_key(args, trusted, &keys, global, output)?, &keys)?,
     };
     let change = rotation(trusted, &args.role, new, &args.remove)?;
-    ceremony::propose(change, true, &args.change, global, output)
+    ceremony::propose(change, true, &args.change, global, output)?;
+    if args.role == RoleName::members() {
+        output.note("the machines in `updraft fleet` stay; others, such as those that joined after the backup of a restored seed, wait for `updraft fleet admit`");
+    }
+    Ok(())
 }
 
 /// Generates the next key of a role and returns its label. The label includes the version of the metadata that will

@@ -217,7 +217,7 @@ mod tests {
             json!({"node": "x"}),
             json!({"node": "x", "change": "retry"}),
             json!({"admitted": true}),
-            json!({"path": "/x", "product": "app", "version": "1.0.0"}),
+            json!({"path": "/x", "product": "app", "version": "1.0.0", "channel": "stable", "platform": "any", "level": 3}),
             json!({"product": "app", "channel": "stable", "change": {"pause": {}}}),
         ];
         let targets = [format!("/v1/{name}"), format!("/v1/{name}?limit=1")];
