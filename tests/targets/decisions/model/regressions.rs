@@ -173,3 +173,14 @@ fn a_machine_that_joins_after_the_offer_does_not_dilute_a_failure() {
     let is_halt = |entry: &TranscriptEntry| matches!(entry, TranscriptEntry::Event(_, ObservedEvent::Progressed(policy, _)) if policy.is_halted(&Version::new(1, 1, 0)));
     assert!(run.entries().any(is_halt), "{run}");
 }
+
+/// No halt ends, so nothing is signed; the seed still has its usual time to pass the stage.
+#[test]
+fn a_stage_passes_after_a_resume_that_only_forgives_failures() {
+    let health = ReleaseHealth::BadOn(MachineSet(0b111));
+    let publish = HistoryStep::Publish(ReleaseSpec { health, ..ReleaseSpec::PLAIN });
+    let (terminate, wait) = (HistoryStep::Machine(0, MachineAction::Terminate), HistoryStep::Wait { ms: 2 * HOUR_MS });
+    let resume = HistoryStep::Channel(ChannelCommand::OnRelease(0, ReleaseCommand::Resume));
+    let moment = HistoryStep::Wait { ms: 2 * SECOND_MS };
+    check(&[MachineSpec::PLAIN; 4], &[publish, terminate, wait, resume, moment, wait]);
+}

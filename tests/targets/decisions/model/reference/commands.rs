@@ -77,6 +77,8 @@ impl ReferenceModel {
                     offer.pass = None;
                 }
                 self.releases[release.0].forgive_failures(&self.machines, self.now_ms);
+                // The seed's deadlines run from here, even if it has nothing to sign.
+                self.channel_changed_ms = self.now_ms;
             }
             (_, None) => unreachable!("the seed must refuse {command:?} for a release that is not listed"),
         }
