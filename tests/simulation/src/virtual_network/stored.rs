@@ -74,7 +74,7 @@ impl StoredState {
                 self.overrides.retain(|peer, _| !forgotten.contains(peer));
             }
             StoreEffect::SaveTickets(records) => {
-                self.tickets.extend(records.iter().map(|record| (record.key(), record.clone())))
+                self.tickets.extend(records.iter().map(|record| (record.key(), record.clone())));
             }
             StoreEffect::SaveOverrides(all) => self.overrides.extend(all.iter().cloned()),
             StoreEffect::SaveTurn { peer, turn: Some(turn), .. } => drop(self.turns.insert(peer.clone(), turn.clone())),
