@@ -3,9 +3,9 @@
 
 use std::sync::LazyLock;
 
-use updraft_tests::decoders::{ALL, Decoder};
+use updraft_tests::decoders::{ALL, FuzzTarget};
 
-static DECODER: LazyLock<Decoder> = LazyLock::new(|| {
+static DECODER: LazyLock<FuzzTarget> = LazyLock::new(|| {
     let name = std::env::var("UPDRAFT_DECODER").expect("UPDRAFT_DECODER names a decoder");
     *ALL.iter().find(|decoder| decoder.name == name).expect("a decoder of this name")
 });
