@@ -86,7 +86,7 @@ impl OfferResults<'_> {
     }
 
     /// The cohorts whose failure rates count: the machines of each build, those of each ticket, those that joined before
-    /// the release, and the customers' tickets. So nobody can dilute the failures of others by inventing machines.
+    /// the release, and the customers' tickets. Invented machines thus dilute no other cohort's failure rate.
     fn cohorts(&self) -> Vec<CohortResults> {
         let (open, is_under_way) = (self.open(), self.is_under_way());
         let is_failure =

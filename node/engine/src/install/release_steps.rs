@@ -59,7 +59,7 @@ impl Subscription {
         }
         let Some(attempt) = &self.attempt else { return };
         if attempt.is_cancellable && attempt.is_yanked {
-            // A drain takes minutes, and the yanked release's migration may have no way back.
+            // A yank during the drain cancels the install, because the migration may be irreversible.
             self.drop_attempt();
             self.collect();
             return self.begin_monitor(None, false, now_ms);

@@ -143,7 +143,7 @@ fn retire(role: &mut Targets, paths: &[String]) {
 }
 
 /// Signs a new metadata set that includes a pushed role unchanged, and offers the role's new release on the channel.
-/// Where it needs approval, it waits instead, with the `ticket` of the publisher on record. Needs only the online keys.
+/// A release that needs approval waits instead, with the publisher's `ticket`. Needs only the online keys.
 ///
 /// # Errors
 ///

@@ -1,6 +1,6 @@
 //! The dashboard behind a sign-on proxy, which authenticates each user and names them in a header.
 //!
-//! Whoever can connect can send that header. So the dashboard listens on a Unix socket that only its group can open,
+//! Any client can forge that header. So the dashboard listens on a Unix socket that only its group can open,
 //! and never on a port.
 
 use std::path::PathBuf;

@@ -219,7 +219,7 @@ impl Engine {
 
     fn on_turn_request(&mut self, peer: &PeerId, followed: &ChannelKey, version: Version, has_begun: bool, now: Now) {
         if self.ticket_role(peer) != TicketRole::Machine {
-            // Only a customer with 0.1.0 asks. He waits for nobody, and nobody waits for him.
+            // A customer's machine is outside the rolling update. Only one with 0.1.0 requests a turn.
             return self.send_turn(peer, true, String::new(), now);
         }
         let entitlement = self.entitlement_of(peer);

@@ -1,4 +1,4 @@
-//! Approval: on a channel that needs it, a published release is only listed until somebody else promotes it.
+//! Approval: on a channel that needs it, a published release gets no offer until an operator promotes it.
 //!
 //! The publisher's key alone must bring nothing to a machine of such a channel: not as an offer, not as a further build
 //! of an offer, and not as a step towards one (`--min-from`). So the rules apply to every channel that a release is
@@ -51,7 +51,7 @@ pub(crate) fn add_waiting(policy: &mut ChannelPolicy, version: &Version, ticket:
 ///
 /// # Errors
 ///
-/// [`CommandRefusal::Blocked`] if somebody else must make the change.
+/// [`CommandRefusal::Blocked`] if the change needs another operator than the holder of `ticket`.
 pub fn check_ticket(policy: &ChannelPolicy, change: &ChannelChange, ticket: &Label) -> Result<(), CommandRefusal> {
     let version = match change {
         _ if !policy.needs_approval => None,

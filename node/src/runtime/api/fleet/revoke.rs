@@ -31,7 +31,7 @@ const KEY_HINT: &str = "name a private key of the role `members`; `updraft key l
 #[derive(Debug, Default)]
 struct Known {
     name: Option<Label>,
-    /// Those names of the request that the machine has claimed at some time.
+    /// The requested names that this machine has now or had earlier.
     claimed: Vec<String>,
     /// Of the ticket with which it has joined.
     claims: Option<TicketClaims>,
