@@ -51,16 +51,18 @@ pub(crate) struct ImageContent<'a> {
     pub(crate) files: &'a [(u32, &'a [u8])],
 }
 
-/// Encodes the image `new` as a difference from `old`, and appends the result to `patch`.
+/// Encodes the image `new` as a difference from `old`, and appends the result to `patch`. `shift` is the
+/// position in `old` at which `new` probably begins. A right guess saves time.
 pub(crate) fn create(
     old: ImageContent<'_>,
     new: ImageContent<'_>,
+    shift: isize,
     threads: usize,
     patch: &mut Vec<u8>,
 ) -> Result<(), DeltaError> {
     let (old_regions, new_regions) = (executable::regions(old.files), executable::regions(new.files));
     let layout = ImageLayout { old_regions, new_regions, copies: vec![] };
-    create_with_regions(layout, old.bytes, new.bytes, threads, patch)
+    create_with_regions(layout, old.bytes, new.bytes, shift, threads, patch)
 }
 
 /// Like [`create`], for a layout that has regions but no copies yet.
@@ -68,13 +70,14 @@ pub(crate) fn create_with_regions(
     mut layout: ImageLayout,
     old: &[u8],
     new: &[u8],
+    shift: isize,
     threads: usize,
     patch: &mut Vec<u8>,
 ) -> Result<(), DeltaError> {
     let (old_length, new_length) = (old.len() as u64, new.len() as u64);
     let old_image = ImageMap::new(layout.old_regions.clone(), old_length as u32);
     let new_image = ImageMap::new(layout.new_regions.clone(), new_length as u32);
-    layout.copies = matching::find_copies((old, &old_image), (new, &new_image), threads);
+    layout.copies = matching::find_copies((old, &old_image), (new, &new_image), shift, threads);
 
     let mut header =
         ImageHeader { old_length, new_length, new_hash: blake3::hash(new).into(), ..ImageHeader::default() };

@@ -23,19 +23,24 @@ use crate::references::{CHUNK_BYTES, FieldKind, find};
 use crate::region::{ImageMap, RegionKind};
 use suffixes::SuffixArray;
 
-/// Finds the copies that make `new` from `old`.
-pub(crate) fn find_copies(old: (&[u8], &ImageMap), new: (&[u8], &ImageMap), threads: usize) -> Vec<CopyOp> {
+/// Finds the copies that make `new` from `old`. `shift` is the position in `old` at which `new` probably begins.
+pub(crate) fn find_copies(
+    old: (&[u8], &ImageMap),
+    new: (&[u8], &ImageMap),
+    shift: isize,
+    threads: usize,
+) -> Vec<CopyOp> {
     let has_references = |image: &ImageMap| image.regions().iter().any(|region| region.kind != RegionKind::Plain);
     if !has_references(old.1) || !has_references(new.1) {
-        let copies = compare(old.0, new.0, threads);
+        let copies = compare(old.0, new.0, shift, threads);
         return prune::prune(old.0, new.0, copies);
     }
     let copies =
-        compare(&mask(old.0, old.1, &ReferenceMask::Zeros), &mask(new.0, new.1, &ReferenceMask::Zeros), threads);
+        compare(&mask(old.0, old.1, &ReferenceMask::Zeros), &mask(new.0, new.1, &ReferenceMask::Zeros), shift, threads);
     let map = AddressMap::new(&copies, old.1, new.1);
     let old = mask(old.0, old.1, &ReferenceMask::Targets(Some(&map)));
     let new = mask(new.0, new.1, &ReferenceMask::Targets(None));
-    let copies = compare(&old, &new, threads);
+    let copies = compare(&old, &new, shift, threads);
     prune::prune(&old, &new, copies)
 }
 
@@ -99,7 +104,7 @@ fn mask(bytes: &[u8], image: &ImageMap, mask: &ReferenceMask) -> Vec<u8> {
 /// patch does not depend on the number of threads.
 const SLICE_BYTES: usize = 4 << 20;
 
-fn compare(old: &[u8], new: &[u8], threads: usize) -> Vec<CopyOp> {
+fn compare(old: &[u8], new: &[u8], shift: isize, threads: usize) -> Vec<CopyOp> {
     let suffixes = LazyLock::new(|| SuffixArray::new(old, threads));
     let slices = new.len().div_ceil(SLICE_BYTES).max(1);
     let next = AtomicUsize::new(0);
@@ -114,8 +119,10 @@ fn compare(old: &[u8], new: &[u8], threads: usize) -> Vec<CopyOp> {
                     }
                     let range = new.len() * slice / slices..new.len() * (slice + 1) / slices;
                     // Most slices of a disk image, for example, are unchanged. They need no index.
-                    let copies = if old.get(range.clone()) == Some(&new[range.clone()]) {
-                        vec![scan::ApproximateMatch { to: range.start, from: range.start, length: range.len() }]
+                    let mut starts = range.start.checked_add_signed(shift).into_iter().chain([range.start]);
+                    let is_same = |&from: &usize| old.get(from..from + range.len()) == Some(&new[range.clone()]);
+                    let copies = if let Some(from) = starts.find(is_same) {
+                        vec![scan::ApproximateMatch { to: range.start, from, length: range.len() }]
                     } else {
                         scan::scan(old, new, &suffixes, range)
                     };

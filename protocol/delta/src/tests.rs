@@ -20,7 +20,7 @@ fn create(old: &[u8], new: &[u8]) -> Vec<u8> {
     let mut patch = Vec::new();
     let (old_files, new_files) = ([(0, old)], [(0, new)]);
     let (old, new) = (ImageContent { bytes: old, files: &old_files }, ImageContent { bytes: new, files: &new_files });
-    image::create(old, new, 1, &mut patch).expect("a patch");
+    image::create(old, new, 0, 1, &mut patch).expect("a patch");
     patch
 }
 

@@ -7,10 +7,12 @@
 //! | module | does |
 //! |---|---|
 //! | `listing` | the list of files as bytes |
-//! | `pairs` | chooses the old files that new ones are made from |
+//! | `bases` | finds the old file that a new one resembles |
+//! | `pairs` | distributes old and new files over images |
 //! | `join` | reads many files as one content |
 //! | `split` | writes one content as many files |
 
+mod bases;
 mod join;
 mod listing;
 mod pairs;
@@ -26,7 +28,6 @@ use crate::header::{ImageHeader, MAX_IMAGES, read_image_count, write_varint};
 use crate::image::{self, ImageContent};
 use join::JoinedReader;
 use listing::FileSource;
-use pairs::ImagePlan;
 use split::SplitWriter;
 
 pub use crate::old::ReadSeek;
@@ -34,8 +35,10 @@ pub use crate::old::ReadSeek;
 /// The magic bytes at the start of a patch. The last byte is the version of the format.
 const MAGIC: [u8; 4] = *b"udt\x03";
 
-/// Maximum size of a list of files, in bytes. The list is held in memory. Enough for some 200,000 files.
-const MAX_LISTING_BYTES: u64 = 24 << 20;
+/// Maximum size of a list of files, in bytes. The list is held in memory. Enough for 2,000,000 paths of 200 bytes.
+const MAX_LISTING_BYTES: u64 = 512 << 20;
+/// Size, in bytes, that a new list may have beyond twice the old one. Enough for some 200,000 files.
+const LISTING_GROWTH_BYTES: u64 = 24 << 20;
 
 /// Alignment of each file within an image, in bytes, so that aligned contents stay aligned.
 const ALIGNMENT: u64 = 16;
@@ -51,6 +54,19 @@ pub struct TreeEntry {
     pub modified: i64,
     /// The type of the entry, with its length or link target.
     pub kind: EntryKind,
+}
+
+impl TreeEntry {
+    /// A file without permissions and time.
+    #[cfg(test)]
+    fn file(path: &str, length: u64) -> Self {
+        Self { path: path.into(), mode: 0, modified: 0, kind: EntryKind::File { length } }
+    }
+
+    /// The size of a file, in bytes; 0 for other entries.
+    fn length(&self) -> u64 {
+        if let EntryKind::File { length } = self.kind { length } else { 0 }
+    }
 }
 
 /// The type of a [`TreeEntry`].
@@ -118,58 +134,88 @@ pub trait TreeSink {
 /// [`DeltaError::Read`] if a file cannot be read or is shorter than listed. [`DeltaError::Unsupported`] if a tree
 /// exceeds the limits of the format or a path contains NUL.
 pub fn create(old: SourceTree<'_>, new: SourceTree<'_>, threads: usize) -> Result<Vec<u8>, DeltaError> {
-    let (sources, images) = plan(old, new)?;
+    let mut patch = MAGIC.to_vec();
+    write_images(old, new, &FileChanges::find(old, new)?, threads, &mut patch)?;
+    Ok(patch)
+}
+
+/// Appends the list of files and the changed content to `patch`.
+fn write_images(
+    old: SourceTree<'_>,
+    new: SourceTree<'_>,
+    changes: &FileChanges,
+    threads: usize,
+    patch: &mut Vec<u8>,
+) -> Result<(), DeltaError> {
+    let images = pairs::plan_images(old, new, changes)?;
     let old_listing = listing::write(old.entries);
     let mut new_listing = listing::write(new.entries);
-    listing::write_sources(&sources, &mut new_listing);
+    listing::write_sources(&changes.sources, &mut new_listing);
     for image in &images {
         listing::write_extents(&image.old, old.entries, &mut new_listing);
     }
-    if new_listing.len() as u64 > MAX_LISTING_BYTES || old_listing.len() as u64 > MAX_LISTING_BYTES {
+    if new_listing.len() as u64 > max_new_listing_bytes(&old_listing) || old_listing.len() as u64 > MAX_LISTING_BYTES {
         return Err(DeltaError::Unsupported("a tree has too many files"));
     }
     if !new.entries.iter().all(listing::can_encode) {
         return Err(DeltaError::Unsupported("a path has a zero in it"));
     }
-
     if images.len() as u64 > MAX_IMAGES {
         return Err(DeltaError::Unsupported("a tree has too much changed content"));
     }
 
-    let mut patch = MAGIC.to_vec();
     let plain = |bytes| ImageContent { bytes, files: &[] };
-    image::create(plain(&old_listing), plain(&new_listing), threads, &mut patch)?;
-    write_varint(&mut patch, images.len() as u64);
+    image::create(plain(&old_listing), plain(&new_listing), 0, threads, patch)?;
+    write_varint(patch, images.len() as u64);
     for image in images {
         let (old, new) = (JoinedReader::new(old, image.old).read_all()?, JoinedReader::new(new, image.new).read_all()?);
-        image::create(old.content(&old.files()), new.content(&new.files()), threads, &mut patch)?;
+        image::create(old.content(&old.files()), new.content(&new.files()), image.shift, threads, patch)?;
     }
-    Ok(patch)
+    Ok(())
 }
 
-/// Determines the source of each new file, and distributes the changed files over images (groups of files that are
-/// patched together).
-fn plan(old: SourceTree<'_>, new: SourceTree<'_>) -> io::Result<(Vec<FileSource>, Vec<ImagePlan>)> {
-    let (old_hashes, new_hashes) = (hashes(old)?, hashes(new)?);
-    let by_hash: BTreeMap<[u8; 32], usize> = old_hashes.iter().rev().map(|(&index, &hash)| (hash, index)).collect();
-    let by_path: BTreeMap<&str, usize> =
-        old_hashes.keys().map(|&index| (old.entries[index].path.as_str(), index)).collect();
-    let (mut sources, mut changed) = (Vec::new(), Vec::new());
-    for (&index, hash) in &new_hashes {
-        let same_path = by_path.get(new.entries[index].path.as_str());
-        sources.push(match by_hash.get(hash) {
-            Some(_) if same_path.is_some_and(|old| old_hashes[old] == *hash) => FileSource::SamePath,
-            Some(&old) => FileSource::SameAs(old),
-            None => {
-                changed.push(index);
-                FileSource::Changed
-            }
-        });
+/// Maximum size of the new list of files, in bytes. The limit follows the old list, so that a small patch cannot take
+/// much more memory than the old tree does already.
+fn max_new_listing_bytes(old_listing: &[u8]) -> u64 {
+    (2 * old_listing.len() as u64 + LISTING_GROWTH_BYTES).min(MAX_LISTING_BYTES)
+}
+
+/// The differences between two trees, file by file. Files are named by their index among the entries.
+#[derive(Debug)]
+struct FileChanges {
+    /// The source of each new file.
+    sources: Vec<FileSource>,
+    /// The new files whose content is not in the old tree.
+    changed: Vec<usize>,
+    /// The old files whose content is not in the new tree.
+    gone: BTreeSet<usize>,
+    /// The old file that a changed file resembles most.
+    bases: BTreeMap<usize, usize>,
+}
+
+impl FileChanges {
+    fn find(old: SourceTree<'_>, new: SourceTree<'_>) -> io::Result<Self> {
+        let (old_hashes, new_hashes) = (hashes(old)?, hashes(new)?);
+        let by_hash: BTreeMap<[u8; 32], usize> = old_hashes.iter().rev().map(|(&index, &hash)| (hash, index)).collect();
+        let by_path: BTreeMap<&str, usize> =
+            old_hashes.keys().map(|&index| (old.entries[index].path.as_str(), index)).collect();
+        let (mut sources, mut changed) = (Vec::new(), Vec::new());
+        for (&index, hash) in &new_hashes {
+            let same_path = by_path.get(new.entries[index].path.as_str());
+            sources.push(match by_hash.get(hash) {
+                Some(_) if same_path.is_some_and(|old| old_hashes[old] == *hash) => FileSource::SamePath,
+                Some(&old) => FileSource::SameAs(old),
+                None => {
+                    changed.push(index);
+                    FileSource::Changed
+                }
+            });
+        }
+        let kept: BTreeSet<&[u8; 32]> = new_hashes.values().collect();
+        let gone = old_hashes.iter().filter(|(_, hash)| !kept.contains(hash)).map(|(&index, _)| index).collect();
+        let bases = bases::choose(old.entries, new.entries, &changed, &gone);
+        Ok(Self { sources, changed, gone, bases })
     }
-    let kept: BTreeSet<&[u8; 32]> = new_hashes.values().collect();
-    let gone = old_hashes.iter().filter(|(_, hash)| !kept.contains(hash));
-    let gone: Vec<usize> = gone.map(|(&index, _)| index).collect();
-    Ok((sources, pairs::plan_images(old.entries, new.entries, &changed, &gone)))
 }
 
 /// Computes the BLAKE3 hash of each file in `tree`, by entry index.
@@ -205,7 +251,7 @@ pub fn apply(old: SourceTree<'_>, mut patch: impl Read + Seek, new: &mut dyn Tre
     }
     let old_listing = listing::write(old.entries);
     let header = ImageHeader::read(&mut patch)?;
-    if header.new_length > MAX_LISTING_BYTES {
+    if header.new_length > max_new_listing_bytes(&old_listing) {
         return Err(DeltaError::Damaged("too many files"));
     }
     let mut new_listing = Vec::new();

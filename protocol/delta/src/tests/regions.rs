@@ -37,7 +37,7 @@ fn patch(
 ) -> Result<Vec<u8>, DeltaError> {
     let mut patch = Vec::new();
     let plan = ImageLayout { old_regions, new_regions, copies: vec![] };
-    create_with_regions(plan, old, new, 1, &mut patch)?;
+    create_with_regions(plan, old, new, 0, 1, &mut patch)?;
     Ok(patch)
 }
 

@@ -118,6 +118,48 @@ fn large_files_are_patched_in_several_images() {
     assert!(size < 1000, "{size} bytes");
 }
 
+fn random_bytes(length: u32) -> Vec<u8> {
+    (0..length / 4).flat_map(|seed| noise(seed).to_le_bytes()).collect()
+}
+
+/// In tests, an image has 192 KiB, and its old content 64 KiB more.
+#[test]
+fn a_large_file_may_grow_or_shrink_at_either_end() {
+    let content = random_bytes(1 << 20);
+    let tree = |parts: &[&[u8]]| Files::default().add("large", 1, parts.concat());
+    for zeros in [vec![0; 2 << 10], vec![0; 300 << 10]] {
+        let short = tree(&[&content]);
+        for long in [tree(&[&zeros, &content]), tree(&[&content, &zeros])] {
+            for (size, _) in [patch(&short, &long), patch(&long, &short)] {
+                assert!(size < 1500, "{size} bytes for {} zeros", zeros.len());
+            }
+        }
+    }
+}
+
+#[test]
+fn a_new_file_is_made_from_its_older_version_that_stays() {
+    let old = Files::default().add("app-1.0.bin", 1, random_bytes(100_000));
+    let new = old.clone().add("app-1.1.bin", 2, [&b"new"[..], &random_bytes(100_000)].concat());
+    let (size, same) = patch(&old, &new);
+    assert!(size < 300 && same == 1, "{size} bytes");
+}
+
+#[test]
+fn a_long_list_of_files_may_be_patched_but_not_be_made_from_a_short_one() {
+    let directory = "d".repeat(30_000);
+    let old = (0..900).fold(Files::default(), |files, index| files.add(&format!("{directory}/{index}"), 1, vec![]));
+    let mut new = old.clone();
+    new.0[899].0.modified = 2;
+    let made = old.with_tree(|old| new.with_tree(|new| create(old, new, 1))).expect("a patch");
+    let apply_to = |old: &Files| {
+        let mut received = Received { old, files: Files::default(), same: 0 };
+        old.with_tree(|old| apply(old, Cursor::new(&made), &mut received)).map(|()| received.files)
+    };
+    assert!(apply_to(&old).expect("a valid patch") == new);
+    assert!(matches!(apply_to(&Files::default()), Err(DeltaError::Damaged(_))));
+}
+
 #[test]
 fn other_files_are_no_patches() {
     let old = Files::default();

@@ -1,14 +1,13 @@
-//! Chooses the old files that changed files are made from.
+//! Distributes the changed files over images, and chooses the old content for each image.
 //!
-//! Example: `app-1.3.js` is new. There is no old file of that path, but `app-1.2.js` is the same without digits. So that
-//! one is in the old image.
-//!
-//! Usually all files that changed fit into one image, and so do all old ones. Pairs matter when they do not.
+//! Usually all files that changed fit into one image, and so do their bases and all old files that are gone. If they do
+//! not, bases come first. A file that is larger than an image is cut, and each part gets a window of its base.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::io::{self, SeekFrom};
 
 use super::join::FileExtent;
-use super::{EntryKind, TreeEntry};
+use super::{FileChanges, ReadSeek, SourceTree, TreeEntry};
 
 /// Maximum size of a new image, in bytes; smaller in tests. More content is cut into several images, which bounds the
 /// memory for creating a patch to some 3 GiB.
@@ -16,71 +15,84 @@ const MAX_NEW_IMAGE_BYTES: usize = if cfg!(test) { 192 << 10 } else { 192 << 20 
 /// Maximum size, in bytes, of the old content that one new image is compared with.
 const MAX_OLD_IMAGE_BYTES: usize = if cfg!(test) { 256 << 10 } else { 256 << 20 };
 
+/// Number of places at which a part of a large file is compared with its base, to tell whether it moved.
+const PROBES: u64 = 1024;
+
 /// The extents of old and new files that are patched together, as one image.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ImagePlan {
     pub(super) old: Vec<FileExtent>,
     pub(super) new: Vec<FileExtent>,
+    /// The position in the old image at which the new image probably begins.
+    pub(super) shift: isize,
 }
 
-fn length(entry: &TreeEntry) -> u64 {
-    if let EntryKind::File { length } = entry.kind { length } else { 0 }
-}
-
-/// Finds the old file that resembles a new one, by its path.
-struct SimilarFiles<'a> {
-    paths: BTreeMap<&'a str, usize>,
-    /// Paths without digits, because version numbers and hashes in names change.
-    letters: BTreeMap<String, usize>,
-    names: BTreeMap<&'a str, usize>,
-}
-
-fn without_digits(path: &str) -> String {
-    path.chars().filter(|letter| !letter.is_ascii_digit()).collect()
-}
-
-fn name(path: &str) -> &str {
-    path.rsplit('/').next().unwrap_or(path)
-}
-
-impl<'a> SimilarFiles<'a> {
-    fn new(old: &'a [TreeEntry], gone: &[usize]) -> Self {
-        let all = || gone.iter().map(|&index| (old[index].path.as_str(), index));
-        let letters = all().map(|(path, index)| (without_digits(path), index)).collect();
-        let names = all().map(|(path, index)| (name(path), index)).collect();
-        Self { paths: all().collect(), letters, names }
-    }
-
-    fn find(&self, path: &str) -> Option<usize> {
-        let found = self.paths.get(path).or_else(|| self.letters.get(&without_digits(path)));
-        found.or_else(|| self.names.get(name(path))).copied()
-    }
-}
-
-/// Distributes the `changed` files of the new tree over images, and chooses the old files for each. `gone` lists the
-/// old files whose content is not in the new tree.
-pub(super) fn plan_images(old: &[TreeEntry], new: &[TreeEntry], changed: &[usize], gone: &[usize]) -> Vec<ImagePlan> {
-    let similar = SimilarFiles::new(old, gone);
-    let groups = groups(new, changed);
-    let images = groups.into_iter().map(|group| {
+pub(super) fn plan_images(
+    old: SourceTree<'_>,
+    new: SourceTree<'_>,
+    changes: &FileChanges,
+) -> io::Result<Vec<ImagePlan>> {
+    let mut images = Vec::new();
+    for group in groups(new.entries, &changes.changed) {
         let mut chosen = BTreeSet::new();
         let mut capacity = MAX_OLD_IMAGE_BYTES as u64;
-        let mut old_extents = Vec::new();
-        let pairs = group.iter().filter_map(|extent| Some((extent.start, similar.find(&new[extent.file].path)?)));
-        for (start, file) in pairs.chain(gone.iter().map(|&file| (0, file))) {
-            let whole = length(&old[file]);
-            // If the file is too large, take the part around the same offset.
-            let start = if whole > capacity { start.min(whole - capacity) } else { 0 };
-            let extent = FileExtent { file, start, length: (whole - start).min(capacity) };
-            if extent.length > 0 && extent.padded_length() <= capacity && chosen.insert(file) {
-                capacity -= extent.padded_length();
-                old_extents.push(extent);
+        let mut image = ImagePlan::default();
+        // The base of the image's first part, and the position of that part in the base's window.
+        let mut first_window = None;
+        let pairs = group.iter().filter_map(|part| Some((Some(part), *changes.bases.get(&part.file)?)));
+        for (part, file) in pairs.chain(changes.gone.iter().map(|&file| (None, file))) {
+            let whole = old.entries[file].length();
+            if whole == 0 || capacity == 0 || !chosen.insert(file) {
+                continue;
             }
+            let mut extent = FileExtent { file, start: 0, length: whole.min(capacity) };
+            if let Some(part) = part.filter(|part| whole > capacity || part.start > 0) {
+                let position = position_in_base(old, new, file, part)?;
+                let margin = capacity.saturating_sub(part.length) / 2;
+                extent.start = ((position - margin as i64).max(0) as u64).min(whole - extent.length);
+                if *part == group[0] {
+                    first_window = Some((file, position - extent.start as i64));
+                }
+            }
+            // The capacity is a multiple of the alignment, so the padding fits, too.
+            capacity -= extent.padded_length();
+            image.old.push(extent);
         }
-        old_extents.sort_by_key(|extent| extent.file);
-        ImagePlan { old: old_extents, new: group }
-    });
-    images.collect()
+        image.old.sort_by_key(|extent| extent.file);
+        if let Some((base, position)) = first_window {
+            let before = image.old.iter().take_while(|extent| extent.file != base).map(FileExtent::padded_length);
+            image.shift = (before.sum::<u64>() as i64 + position) as isize;
+        }
+        images.push(ImagePlan { new: group, ..image });
+    }
+    Ok(images)
+}
+
+/// Estimates where `part` of a new file begins in the old file `base`: as far from the start as in the new file, or as
+/// far from the end. The second holds if the file grew or shrank before `part`.
+fn position_in_base(old: SourceTree<'_>, new: SourceTree<'_>, base: usize, part: &FileExtent) -> io::Result<i64> {
+    let (old_length, new_length) = (old.entries[base].length(), new.entries[part.file].length());
+    let growth = new_length as i64 - old_length as i64;
+    let (mut old_file, mut new_file) = ((old.open)(base)?, (new.open)(part.file)?);
+    let mut votes_for_moved = 0;
+    for probe in 0..PROBES {
+        let at = (part.start + part.length * probe / PROBES) as i64;
+        let Some(bytes) = read_probe(&mut *new_file, new_length, at)? else { break };
+        votes_for_moved += i32::from(read_probe(&mut *old_file, old_length, at - growth)? == Some(bytes));
+        votes_for_moved -= i32::from(read_probe(&mut *old_file, old_length, at)? == Some(bytes));
+    }
+    Ok(part.start as i64 - if votes_for_moved > 0 { growth } else { 0 })
+}
+
+/// Reads some bytes at the position `at`; `None` if they are outside the file.
+fn read_probe(file: &mut dyn ReadSeek, length: u64, at: i64) -> io::Result<Option<[u8; 32]>> {
+    let mut bytes = [0; 32];
+    if at < 0 || at as u64 + bytes.len() as u64 > length {
+        return Ok(None);
+    }
+    file.seek(SeekFrom::Start(at as u64))?;
+    file.read_exact(&mut bytes)?;
+    Ok(Some(bytes))
 }
 
 /// Splits the `changed` files into groups that each fit into one image. A file that is larger than an image is cut into
@@ -90,7 +102,7 @@ fn groups(new: &[TreeEntry], changed: &[usize]) -> Vec<Vec<FileExtent>> {
     let mut groups: Vec<Vec<FileExtent>> = Vec::new();
     let mut capacity = 0;
     for &file in changed {
-        let whole = length(&new[file]);
+        let whole = new[file].length();
         for start in (0..whole).step_by(MAX_NEW_IMAGE_BYTES) {
             let extent = FileExtent { file, start, length: (whole - start).min(max) };
             if extent.padded_length() > capacity || groups.is_empty() {
@@ -102,37 +114,4 @@ fn groups(new: &[TreeEntry], changed: &[usize]) -> Vec<Vec<FileExtent>> {
         }
     }
     groups
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn files(files: &[(&str, u64)]) -> Vec<TreeEntry> {
-        let entry = |&(path, length): &(&str, u64)| TreeEntry {
-            path: path.into(),
-            mode: 0o644,
-            modified: 0,
-            kind: EntryKind::File { length },
-        };
-        files.iter().map(entry).collect()
-    }
-
-    #[test]
-    fn a_renamed_file_is_made_from_the_one_that_it_is_like() {
-        let old = files(&[("js/app-1.2.js", 10), ("lib/x.so", 10), ("js/other.js", 10)]);
-        let similar = SimilarFiles::new(&old, &[0, 1, 2]);
-        assert_eq!(similar.find("js/app-1.3.js"), Some(0));
-        assert_eq!(similar.find("lib64/x.so"), Some(1));
-        assert_eq!(similar.find("js/new.js"), None);
-    }
-
-    #[test]
-    fn a_very_large_file_is_cut_and_compared_with_the_same_offset() {
-        let (old, new) = (files(&[("a", 1 << 30)]), files(&[("a", 1 << 30)]));
-        let images = plan_images(&old, &new, &[0], &[0]);
-        assert_eq!(images.iter().map(|image| image.new[0].length).sum::<u64>(), 1 << 30);
-        assert!(images.iter().all(|image| image.old[0].length == MAX_OLD_IMAGE_BYTES as u64));
-        assert_eq!(images[1].old[0].start, MAX_NEW_IMAGE_BYTES as u64);
-    }
 }
