@@ -47,7 +47,7 @@ pub(crate) use self::lints::{TreeLints, is_program};
 pub(crate) use self::pack::{DEFAULT_LEVEL, MAX_LEVEL};
 pub use self::pack::{MIN_LEVEL, PackOptions, pack};
 pub use self::patch::{ArtifactFiles, make_patch};
-pub(crate) use self::patch::{PatchError, apply_patch, memory_for_patch};
+pub(crate) use self::patch::{MadePatch, PatchError, apply_patch};
 pub(crate) use self::patched::{BaseTree, repack, unpack_patched};
 pub(crate) use self::read_back::FileDigests;
 pub(crate) use self::record::EntryList;

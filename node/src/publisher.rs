@@ -43,6 +43,8 @@ pub(crate) mod policy;
 pub(crate) mod publisher_keys;
 pub(crate) mod signer_program;
 
+pub(crate) use self::patches::PatchBases;
+
 /// A failure to publish.
 #[derive(Debug, thiserror::Error)]
 pub enum PublishError {

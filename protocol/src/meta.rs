@@ -173,7 +173,7 @@ impl MetaResponse {
             | Self::Push(PushResponse::Refused { reason } | PushResponse::Busy { reason, .. }) => {
                 check_limit(reason.len(), MAX_REASON_BYTES as u64)?;
             }
-            Self::Push(PushResponse::Bases { artifacts }) => check_limit(artifacts.len(), MAX_PATCHES as u64)?,
+            Self::Push(PushResponse::Bases { artifacts, .. }) => check_limit(artifacts.len(), MAX_PATCHES as u64)?,
             _ => {}
         }
         Ok(response)

@@ -81,6 +81,9 @@ pub struct NodeStatus {
     /// The revision of the [overrides](crate::members::MachineOverrides) that the machine has applied.
     #[serde(default, skip_serializing_if = "is_default")]
     pub revision: u32,
+    /// The highest schema of patches that the node applies. Updraft 0.1.0 does not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub patch_schema: Option<u64>,
     /// The closed gates that block pending updates, one per product: the gate that will open last. At most
     /// [`MAX_CLOSED_GATES`](crate::limits::MAX_CLOSED_GATES) entries.
     pub closed: Vec<ClosedGate>,

@@ -11,8 +11,10 @@ use crate::release::{ArtifactFormat, ManifestRef, Release};
 use crate::tuf::{CustomJson, TargetInfo};
 
 /// The schema version of a patch's `custom.updraft` field. Also identifies the bytes that packing a directory produces:
-/// raise it if another packer, or another version of zstd, produces different bytes.
-const SCHEMA: u64 = 1;
+/// both schemas need new numbers if another packer, or another version of zstd, produces different bytes.
+const PLAIN_SCHEMA: u64 = 1;
+/// The schema of a patch that sees through compressed files. Updraft 0.1.0 ignores such a patch.
+pub const RECOMPRESSING_SCHEMA: u64 = 2;
 
 /// The highest zstd level at which nodes repack a patched directory into its artifact.
 const MAX_ZSTD_LEVEL: u8 = 19;
@@ -37,6 +39,29 @@ pub struct Patch {
     /// The zstd level at which the resulting artifact was packed. `None` if the artifact is a single file that is not
     /// packed.
     pub level: Option<u8>,
+    /// For a patch that sees through compressed files: the disk space for their uncompressed data, in bytes. Applying
+    /// it stops there.
+    pub temporary_bytes: Option<u64>,
+}
+
+/// The nodes that can apply a patch that sees through compressed files.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RecompressionSupport {
+    /// The seed, and all machines that install the product.
+    Fleet,
+    /// The seed, but not all of these machines.
+    Seed,
+    /// Not even the seed, which would refuse a push with such a patch.
+    #[default]
+    #[serde(other)]
+    Absent,
+}
+
+impl RecompressionSupport {
+    pub fn is_absent(&self) -> bool {
+        *self == Self::Absent
+    }
 }
 
 /// The JSON form of a patch's description: the field `custom.updraft` of its TUF target.
@@ -46,6 +71,12 @@ struct PatchDescription {
     manifest: ManifestRef,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     level: Option<u8>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    temporary_bytes: Option<u64>,
+}
+
+fn schema_for(temporary_bytes: Option<u64>) -> u64 {
+    if temporary_bytes.is_some() { RECOMPRESSING_SCHEMA } else { PLAIN_SCHEMA }
 }
 
 impl Patch {
@@ -73,19 +104,20 @@ impl Patch {
     pub fn from_target(path: &str, target: &TargetInfo) -> Option<Self> {
         let (product, from, to) = Self::parse_path(path)?;
         let custom = target.custom.as_ref()?.value();
-        let PatchDescription { schema, manifest, level } =
+        let PatchDescription { schema, manifest, level, temporary_bytes } =
             serde::Deserialize::deserialize(custom.get("updraft")?).ok()?;
-        let is_usable = schema == SCHEMA
+        let is_usable = schema == schema_for(temporary_bytes)
             && (1..=MAX_ARTIFACT_BYTES).contains(&target.length)
             && manifest.length <= MAX_MANIFEST_BYTES
             && level.is_none_or(|level| (1..=MAX_ZSTD_LEVEL).contains(&level));
         let sha256 = target.sha256()?;
-        is_usable.then_some(Self { product, from, to, sha256, length: target.length, manifest, level })
+        is_usable.then_some(Self { product, from, to, sha256, length: target.length, manifest, level, temporary_bytes })
     }
 
     /// The target that describes this patch, to be signed.
     pub fn to_target(&self) -> TargetInfo {
-        let description = PatchDescription { schema: SCHEMA, manifest: self.manifest, level: self.level };
+        let Self { manifest, level, temporary_bytes, .. } = *self;
+        let description = PatchDescription { schema: schema_for(temporary_bytes), manifest, level, temporary_bytes };
         let mut target = TargetInfo::new(self.length, self.sha256);
         target.custom = Some(CustomJson::new(&serde_json::json!({ "updraft": description })));
         target
@@ -105,6 +137,7 @@ mod tests {
             length: 5,
             manifest: ManifestRef { sha256: Digest::of(b"manifest"), length: 64 },
             level: Some(9),
+            temporary_bytes: None,
         }
     }
 
@@ -119,7 +152,7 @@ mod tests {
 
     #[test]
     fn a_patch_round_trips_through_its_target() {
-        for patch in [patch(), Patch { level: None, ..patch() }] {
+        for patch in [patch(), Patch { level: None, ..patch() }, Patch { temporary_bytes: Some(7), ..patch() }] {
             assert_eq!(Patch::from_target(&patch.path(), &patch.to_target()), Some(patch));
         }
     }
@@ -139,6 +172,14 @@ mod tests {
             assert_eq!(Patch::from_target(&patch().path(), &target), None);
         }
         assert_eq!(Patch::from_target(&patch().path(), &TargetInfo::of(b"x")), None);
+    }
+
+    #[test]
+    fn only_a_patch_through_compressed_files_has_a_schema_that_the_first_version_ignores() {
+        for (temporary_bytes, schema) in [(None, 1), (Some(7), 2)] {
+            let target = Patch { temporary_bytes, ..patch() }.to_target();
+            assert_eq!(target.custom.expect("a description").value()["updraft"]["schema"], schema);
+        }
     }
 
     #[test]

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::digest::Digest;
 use crate::limits::MAX_REASON_BYTES;
 use crate::names::Channel;
+use crate::patch::RecompressionSupport;
 use crate::rollout::RolloutSchedule;
 use crate::text::truncate;
 use crate::tuf::RoleName;
@@ -76,6 +77,8 @@ pub enum PushResponse {
     Bases {
         /// SHA-256 of each base release's artifact, the most useful first.
         artifacts: Vec<Digest>,
+        #[serde(default, skip_serializing_if = "RecompressionSupport::is_absent")]
+        recompression: RecompressionSupport,
     },
 }
 
@@ -151,7 +154,7 @@ pub(crate) mod tests {
             any::<u64>().prop_map(|version| PushResponse::Overtaken { version }),
             "\\PC{0,40}".prop_map(|reason| PushResponse::Refused { reason }),
             proptest::collection::vec(any::<[u8; 32]>().prop_map(Digest::from), 0..=MAX_PATCHES)
-                .prop_map(|artifacts| PushResponse::Bases { artifacts }),
+                .prop_map(|artifacts| PushResponse::Bases { artifacts, recompression: RecompressionSupport::Seed }),
         ]
     }
 
@@ -208,11 +211,26 @@ pub(crate) mod tests {
 
     #[test]
     fn too_many_bases_are_refused_and_the_others_fit_the_response() {
-        let answer = |count| MetaResponse::Push(PushResponse::Bases { artifacts: vec![Digest::ZERO; count] }).encode();
+        let answer = |count| {
+            MetaResponse::Push(PushResponse::Bases {
+                artifacts: vec![Digest::ZERO; count],
+                recompression: RecompressionSupport::Fleet,
+            })
+            .encode()
+        };
         let request = MetaRequest { repository: Digest::ZERO, file: MetaFile::Push(renewal()), limit: None };
         assert!(answer(MAX_PATCHES).len() as u64 <= request.max_response_bytes());
         assert!(MetaResponse::decode(&answer(MAX_PATCHES)).is_ok());
         assert!(matches!(MetaResponse::decode(&answer(MAX_PATCHES + 1)), Err(MetaError::TooLong { .. })));
+    }
+
+    #[test]
+    fn a_seed_that_names_no_known_support_for_recompression_has_none() {
+        let bases = PushResponse::Bases { artifacts: Vec::new(), recompression: RecompressionSupport::Absent };
+        for more in ["", r#","recompression":"later""#] {
+            let response = format!(r#"{{"push":{{"bases":{{"artifacts":[]{more}}}}}}}"#);
+            assert_eq!(MetaResponse::decode(response.as_bytes()), Ok(MetaResponse::Push(bases.clone())));
+        }
     }
 
     #[test]

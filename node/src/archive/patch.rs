@@ -10,13 +10,15 @@
 //!                patch ──────┘
 //! ```
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::Path;
 
-use updraft_delta::tree::{self, EntryKind, ReadSeek, SourceTree, TreeEntry, TreeSink};
-use updraft_protocol::digest::Digest;
+use updraft_delta::DeltaError;
+use updraft_delta::tree::{
+    self, CreateLimits, EntryKind, ReadSeek, RecompressingPatch, SourceTree, TemporarySpace, TreeDiff, TreeEntry,
+    TreeSink,
+};
 use updraft_protocol::manifest::Manifest;
 use updraft_protocol::release::{ArtifactFormat, ReleaseContent};
 
@@ -25,22 +27,21 @@ use super::attributes::EntryAttributes;
 use super::entry::{EntryObject, EntryValidator, RelPath, ValidEntry};
 use super::pack::{ArchiveWriter, ManifestWriter};
 use super::record::to_tree_entry;
-use super::source::{ArtifactFile, BLOCK_BYTES, digest, read_some};
+use super::source::{ArtifactFile, BLOCK_BYTES, read_some};
 use super::walk::{EntrySink, walk};
 use crate::platform::file::FileExt as _;
+use crate::platform::machine;
 
 /// The placeholder path of a single-file artifact in a patch. The file's real name may contain the version, and is not
 /// part of the artifact.
 const SINGLE_FILE: &[u8] = b"file";
 
-/// Maximum number of bytes that are compared at once when a patch is made. The memory that this takes
-/// (`MEMORY_PER_BYTE`, `FIXED_MEMORY_BYTES`) was measured with programs of 10 to 126 MB.
-const MAX_COMPARED_BYTES: u64 = 256 << 20;
-const MEMORY_PER_BYTE: u64 = 12;
-const FIXED_MEMORY_BYTES: u64 = 200 << 20;
+/// Maximum size of a program that is checked for unknown tables, in bytes. Patches take larger ones as plain bytes.
+const MAX_PROGRAM_BYTES: u64 = 256 << 20;
 
-/// Magic numbers of compressed files: gzip, xz, zstd, bzip2 and zip.
-const COMPRESSED_MAGIC: [&[u8]; 5] = [b"\x1f\x8b", b"\xfd7zXZ\0", b"\x28\xb5\x2f\xfd", b"BZh", b"PK\x03\x04"];
+/// A patch that sees through compressed files takes longer to apply. So it must be below this percentage of the plain
+/// patch.
+const MAX_RECOMPRESSING_PERCENT: usize = 80;
 
 /// An error in making or applying a patch.
 #[derive(Debug, thiserror::Error)]
@@ -50,10 +51,13 @@ pub enum PatchError {
     Archive(#[from] ArchiveError),
     /// The patch cannot be made or applied.
     #[error(transparent)]
-    Delta(#[from] updraft_delta::DeltaError),
+    Delta(#[from] DeltaError),
     /// A patch cannot describe the new release.
     #[error("it has {0}, which patches cannot describe")]
     Unsupported(&'static str),
+    /// The disk has space for the new release, but not for applying the patch.
+    #[error("{} of temporary disk space are not free", updraft_protocol::units::bytes(*.0))]
+    TemporarySpace(u64),
 }
 
 /// The unpacked files of an artifact, concatenated in one temporary file.
@@ -83,45 +87,16 @@ impl ArtifactFiles {
         Ok(unpacked)
     }
 
-    /// The digest and length of each file.
-    fn files(&self) -> io::Result<BTreeMap<Digest, u64>> {
-        let mut files = BTreeMap::new();
-        for (entry, start) in self.entries.iter().zip(&self.starts) {
-            let EntryKind::File { length } = entry.kind else { continue };
-            let file = SectionReader { content: &self.content, start: *start, position: 0 };
-            files.insert(digest(file.take(length))?, length);
-        }
-        Ok(files)
-    }
-
     /// Paths of the executables that the delta encoder can parse only in part.
     pub(crate) fn partly_parsed(&self) -> io::Result<Vec<&str>> {
         let (mut paths, mut bytes) = (Vec::new(), Vec::new());
         for (entry, start) in self.entries.iter().zip(&self.starts) {
-            let EntryKind::File { length: length @ ..=MAX_COMPARED_BYTES } = entry.kind else { continue };
+            let EntryKind::File { length: length @ ..=MAX_PROGRAM_BYTES } = entry.kind else { continue };
             bytes.clear();
             SectionReader { content: &self.content, start: *start, position: 0 }
                 .take(length)
                 .read_to_end(&mut bytes)?;
             if !updraft_delta::is_fully_parsed(&bytes) {
-                paths.push(entry.path.as_str());
-            }
-        }
-        Ok(paths)
-    }
-
-    /// Paths of compressed files of at least `min_bytes` that are new or changed since `old`. Such files make a patch
-    /// large, because a small change to their content changes all their compressed bytes.
-    pub(crate) fn changed_compressed(&self, old: &Self, min_bytes: u64) -> io::Result<Vec<&str>> {
-        let known = old.files()?;
-        let mut paths = Vec::new();
-        for (entry, start) in self.entries.iter().zip(&self.starts) {
-            let EntryKind::File { length } = entry.kind else { continue };
-            let file = || SectionReader { content: &self.content, start: *start, position: 0 }.take(length);
-            let mut head = Vec::new();
-            file().take(6).read_to_end(&mut head)?;
-            let is_compressed = COMPRESSED_MAGIC.iter().any(|magic| head.starts_with(magic));
-            if is_compressed && length >= min_bytes && !known.contains_key(&digest(file())?) {
                 paths.push(entry.path.as_str());
             }
         }
@@ -204,28 +179,71 @@ impl Seek for SectionReader<'_> {
     }
 }
 
-/// Estimates the memory that [`make_patch`] needs, in bytes, from the size of the changed files.
-pub(crate) fn memory_for_patch(old: &ArtifactFiles, new: &ArtifactFiles) -> io::Result<u64> {
-    let (old, new) = (old.files()?, new.files()?);
-    let changed = |files: &BTreeMap<Digest, u64>, others: &BTreeMap<Digest, u64>| -> u64 {
-        files.iter().filter(|(digest, _)| !others.contains_key(*digest)).map(|(_, length)| length).sum()
-    };
-    let bytes = changed(&old, &new).max(changed(&new, &old)).min(MAX_COMPARED_BYTES);
-    Ok(FIXED_MEMORY_BYTES + bytes * MEMORY_PER_BYTE)
+/// The result of [`make_patch`].
+#[derive(Debug)]
+pub struct MadePatch<'a> {
+    pub bytes: Vec<u8>,
+    /// The temporary space that applying it needs, if it sees through compressed files.
+    pub temporary_bytes: Option<u64>,
+    pub(crate) opaque_files: Vec<OpaqueFile<'a>>,
+    /// The reason why no patch through compressed files could be made.
+    pub(crate) recompression_error: Option<DeltaError>,
 }
 
-/// Makes a patch from one artifact to another. Takes seconds to minutes.
+/// A changed file with compressed data that patches cannot see into.
+#[derive(Debug)]
+pub(crate) struct OpaqueFile<'a> {
+    pub(crate) path: &'a str,
+    pub(crate) length: u64,
+    pub(crate) format: &'static str,
+}
+
+/// Makes a patch from one artifact to another. If a plain patch has more than `max_plain_bytes`, tries one that sees
+/// through compressed files, with their data in `space`. Takes seconds to minutes.
 ///
 /// # Errors
 ///
 /// `PatchError::Unsupported` if `new` has file capabilities or names that are not UTF-8. `PatchError::Delta` if the
-/// files cannot be read or exceed the limits of the format.
-pub fn make_patch(old: &ArtifactFiles, new: &ArtifactFiles) -> Result<Vec<u8>, PatchError> {
+/// files cannot be read, or exceed the free memory or the limits of the format.
+pub fn make_patch<'a>(
+    old: &ArtifactFiles,
+    new: &'a ArtifactFiles,
+    max_plain_bytes: u64,
+    space: &TemporarySpace<'_>,
+) -> Result<MadePatch<'a>, PatchError> {
     if let Some(what) = new.unsupported {
         return Err(PatchError::Unsupported(what));
     }
-    let threads = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    Ok(old.with_tree(|old| new.with_tree(|new| tree::create(old, new, threads)))?)
+    let limits = CreateLimits {
+        threads: std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
+        memory_bytes: machine::free_memory().unwrap_or(u64::MAX),
+    };
+    let (plain, recompressing) = old.with_tree(|old| {
+        new.with_tree(|new| {
+            let diff = TreeDiff::new(old, new)?;
+            let plain = diff.create(limits)?;
+            let recompressing =
+                (plain.len() as u64 > max_plain_bytes).then(|| diff.create_recompressing(limits, space));
+            Ok::<_, DeltaError>((plain, recompressing))
+        })
+    })?;
+    let mut made =
+        MadePatch { bytes: plain, temporary_bytes: None, opaque_files: Vec::new(), recompression_error: None };
+    match recompressing {
+        Some(Ok(RecompressingPatch { bytes, temporary_bytes, opaque_files })) => {
+            if let Some(bytes) = bytes.filter(|bytes| bytes.len() < made.bytes.len() * MAX_RECOMPRESSING_PERCENT / 100)
+            {
+                (made.bytes, made.temporary_bytes) = (bytes, Some(temporary_bytes));
+            }
+            for (index, format) in opaque_files {
+                let entry = &new.entries[index];
+                made.opaque_files.push(OpaqueFile { path: &entry.path, length: entry.length(), format });
+            }
+        }
+        Some(Err(error)) => made.recompression_error = Some(error),
+        None => {}
+    }
+    Ok(made)
 }
 
 /// Applies `patch` to `old`, writes the resulting artifact to `out`, and returns its manifest. The caller compares that
@@ -238,6 +256,7 @@ pub(crate) fn apply_patch(
     patch: impl Read + Seek,
     level: Option<u8>,
     max_bytes: u64,
+    space: &TemporarySpace<'_>,
     out: &mut impl Write,
 ) -> Result<Manifest, PatchError> {
     let output = match level {
@@ -248,7 +267,7 @@ pub(crate) fn apply_patch(
         None => PatchOutput::File(ManifestWriter::new(out)),
     };
     let mut new = PatchedArtifact { old, output, size: 0, left: 0, bytes_left: max_bytes };
-    old.with_tree(|old| tree::apply(old, patch, &mut new))?;
+    old.with_tree(|old| tree::apply(old, patch, &mut new, space))?;
     match new.output {
         PatchOutput::Tree { packer, .. } => Ok(packer.finish()?.manifest),
         PatchOutput::File(mut file) => {
@@ -313,7 +332,7 @@ impl<W: Write> PatchedArtifact<'_, W> {
 
 impl<W: Write> TreeSink for PatchedArtifact<'_, W> {
     fn entry(&mut self, entry: &TreeEntry, same_as: Option<usize>) -> io::Result<()> {
-        self.size = if let EntryKind::File { length } = entry.kind { length } else { 0 };
+        self.size = entry.length();
         self.left = self.size;
         let bytes_left = self.bytes_left.checked_sub(self.size);
         self.bytes_left = bytes_left.ok_or_else(|| io::Error::other("the patch makes more than was signed"))?;

@@ -10,7 +10,7 @@ use std::fs::File;
 use std::io::{self, Read, Seek, Write};
 use std::path::Path;
 
-use updraft_delta::tree::{self, EntryKind, ReadSeek, SourceTree, TreeEntry, TreeSink};
+use updraft_delta::tree::{self, EntryKind, ReadSeek, SourceTree, TemporarySpace, TreeEntry, TreeSink};
 use updraft_protocol::manifest::Manifest;
 use updraft_protocol::release::ReleaseContent;
 
@@ -33,13 +33,13 @@ pub(crate) trait BaseTree {
     fn copy(&self, path: &str, to: &mut File) -> io::Result<()>;
 }
 
-/// Applies `patch` to `old`, and writes the new tree into `staging`, an empty directory. `record` lists the entries of
+/// Applies `patch` to `old` within `space`, and writes the new tree into `staging`, an empty directory. `record` lists the entries of
 /// the old release's artifact. Fails if the new tree exceeds or differs from `expected`, the signed size and digest.
 /// `should_continue` is polled regularly.
 pub(crate) fn unpack_patched(
     old: &dyn BaseTree,
     record: EntryList,
-    patch: impl Read + Seek,
+    (patch, space): (impl Read + Seek, &TemporarySpace<'_>),
     expected: &ReleaseContent,
     staging: &Path,
     allow_setuid: bool,
@@ -56,7 +56,7 @@ pub(crate) fn unpack_patched(
         entries_left: expected.entries,
         bytes_left: expected.length,
     };
-    tree::apply(SourceTree { entries: &entries, open: &open }, patch, &mut new)?;
+    tree::apply(SourceTree { entries: &entries, open: &open }, patch, &mut new, space)?;
     let unpacked = new.staging.finish()?;
     // A stolen publisher key can sign a patch that produces other files.
     require_equal("content's sha256", &expected.sha256, &unpacked.content.sha256)?;

@@ -1,9 +1,11 @@
 //! Installs a release from the one that is installed and a patch. Packs an installed release again.
 
+use std::cell::RefCell;
 use std::fs::{self, File};
 use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
 
+use updraft_delta::tree::TemporarySpace;
 use updraft_protocol::manifest::Manifest;
 use updraft_protocol::release::Release;
 
@@ -70,8 +72,22 @@ impl InstallDir {
             let (old, record, name) =
                 self.patch_base(from).map_err(InstallError::io("use the release in", &self.root))?;
             let patch = File::open(patch).map(BufReader::new).map_err(InstallError::io("open", patch))?;
-            let unpacked =
-                archive::unpack_patched(&old, record, patch, &to.content, staging, self.allow_setuid, keep_going);
+            let keep_going = RefCell::new(keep_going);
+            let should_continue = || (*keep_going.borrow_mut())();
+            let space = match step.patch.temporary_bytes {
+                // The artifact may still fit, so this is a failure of the patch.
+                Some(bytes) if self.check_space(to, bytes).is_err() => {
+                    return Err(InstallError::Patch { name, error: PatchError::TemporarySpace(bytes) });
+                }
+                Some(bytes) => {
+                    let directory = staging.parent().unwrap_or(staging);
+                    let file = tempfile::tempfile_in(directory).map_err(InstallError::io("write to", directory))?;
+                    TemporarySpace::new(file, bytes, &should_continue)
+                }
+                None => TemporarySpace::none(),
+            };
+            let (patch, poll) = ((patch, &space), &mut &should_continue);
+            let unpacked = archive::unpack_patched(&old, record, patch, &to.content, staging, self.allow_setuid, poll);
             unpacked.map_err(|error| InstallError::Patch { name, error })
         })
     }

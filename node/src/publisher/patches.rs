@@ -7,16 +7,16 @@ use std::io::{self, Cursor, Write as _};
 use std::sync::Arc;
 
 use semver::Version;
+use updraft_delta::tree::TemporarySpace;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::{Manifest, ManifestBuilder};
-use updraft_protocol::patch::Patch;
+use updraft_protocol::patch::{Patch, RecompressionSupport};
 use updraft_protocol::release::{ManifestRef, Release};
 use updraft_protocol::units::bytes;
 
 use super::{PreparedRelease, PublishError};
-use crate::archive::{ArchiveError, ArtifactFiles, PatchError, apply_patch, make_patch, memory_for_patch};
+use crate::archive::{ArchiveError, ArtifactFiles, MadePatch, PatchError, apply_patch, make_patch};
 use crate::engine::publish::pushed::PreparedPatch;
-use crate::platform::machine;
 use crate::store::Store;
 
 /// Size limit of a patch, as a percentage of the artifact's size. A patch of this size or more saves too little to be
@@ -25,6 +25,16 @@ const MAX_PERCENT: u64 = 60;
 /// Minimum number of bytes that a patch must save, compared with the whole artifact.
 const MIN_SAVED_BYTES: u64 = 64 * 1024;
 
+/// Size, in bytes, of a patch that is not worth making smaller.
+const NEGLIGIBLE_PATCH_BYTES: u64 = 2048;
+
+/// The releases from which patches are made, and the kind of patches that their machines can apply.
+#[derive(Debug, Default)]
+pub(crate) struct PatchBases {
+    pub(crate) releases: Vec<Arc<Release>>,
+    pub(crate) recompression: RecompressionSupport,
+}
+
 /// The reason why no patch can be made from a version.
 #[derive(Debug, thiserror::Error)]
 enum PatchFailure {
@@ -32,8 +42,6 @@ enum PatchFailure {
     Patch(#[from] PatchError),
     #[error(transparent)]
     Publish(#[from] PublishError),
-    #[error("it takes about {} of memory, and {} are free", bytes(*.needed), bytes(*.free))]
-    Memory { needed: u64, free: u64 },
     #[error("this machine packs the release to other bytes than before")]
     NotReproducible,
 }
@@ -55,13 +63,14 @@ impl PreparedRelease {
     /// artifact.
     pub(crate) fn make_patches(
         &mut self,
-        bases: &[Arc<Release>],
+        bases: &PatchBases,
         requested: &[Version],
         store: &Store,
         begin: &mut dyn FnMut(&Version),
     ) {
         let is_stored = |base: &Release| store.get(&base.artifact).is_some_and(|stored| stored.is_complete());
-        let bases: Vec<&Arc<Release>> = bases.iter().filter(|base| is_stored(base)).collect();
+        let recompression = bases.recompression;
+        let bases: Vec<&Arc<Release>> = bases.releases.iter().filter(|base| is_stored(base)).collect();
         for version in requested {
             if bases.iter().all(|base| base.id.version != *version) {
                 self.warnings
@@ -71,7 +80,7 @@ impl PreparedRelease {
         if bases.is_empty() || !self.may_have_patches() {
             return;
         }
-        if let Err(error) = self.patches_from(&bases, store, begin) {
+        if let Err(error) = self.patches_from(&bases, recompression, store, begin) {
             self.warnings.push(format!("every machine fetches all of it, because a patch is not possible: {error}"));
         }
     }
@@ -79,6 +88,7 @@ impl PreparedRelease {
     fn patches_from(
         &mut self,
         bases: &[&Arc<Release>],
+        recompression: RecompressionSupport,
         store: &Store,
         begin: &mut dyn FnMut(&Version),
     ) -> Result<(), PatchFailure> {
@@ -91,44 +101,67 @@ impl PreparedRelease {
                 "{name} is a program of Go, and was understood only in part: its patches work, and are larger than they could be; please report its version of Go"
             ));
         }
+        let max_useful_bytes = (self.release.length * MAX_PERCENT / 100).min(self.release.length - MIN_SAVED_BYTES);
+        // Two releases have only one patch between them. It is for all machines, as long as it is of any use.
+        let max_plain_bytes = match recompression {
+            RecompressionSupport::Fleet => NEGLIGIBLE_PATCH_BYTES.min(max_useful_bytes),
+            RecompressionSupport::Seed => max_useful_bytes,
+            RecompressionSupport::Absent => u64::MAX,
+        };
         for base in bases.iter().filter(|base| base.artifact != self.release.artifact) {
             begin(&base.id.version);
             let old = read_contents(base, store)?;
-            let needed = memory_for_patch(&old, &new).map_err(PublishError::Temporary)?;
-            if let Some(free) = machine::free_memory().filter(|free| *free < needed) {
-                return Err(PatchFailure::Memory { needed, free });
+            let max_temporary_bytes = store.available_bytes().map_err(PublishError::from)? / 2;
+            let made = make_patch(&old, &new, max_plain_bytes, &temporary_space(store, max_temporary_bytes)?)?;
+            let (from, length) = (&base.id.version, made.bytes.len() as u64);
+            if let Some(error) = &made.recompression_error {
+                self.warnings.push(format!("the patch from {from} does not see into compressed files: {error}"));
             }
-            let made = make_patch(&old, &new)?;
-            let (length, whole) = (made.len() as u64, self.release.length);
-            if length * 100 >= whole * MAX_PERCENT || whole - length < MIN_SAVED_BYTES {
-                // Only large files matter: a small one among many others is not the cause.
-                let compressed = new.changed_compressed(&old, length / 10).map_err(PublishError::Temporary)?;
-                let compressed: Vec<&str> = compressed.into_iter().map(name).collect();
-                let (from, length, whole) = (&base.id.version, bytes(length), bytes(whole));
-                let why = match compressed.as_slice() {
-                    [] => String::new(),
-                    files => format!(
-                        ", because a small change alters all of a compressed file; publish the content of these instead: {}",
-                        files.join(", ")
-                    ),
+            for file in made.opaque_files.iter().filter(|file| is_main_cause(file.length, length)) {
+                let (name, format) = (name(file.path), file.format);
+                let warning = format!(
+                    "{name} is compressed with {format}, so a small change makes a large patch; compress it with gzip or plain `xz`, or not at all"
+                );
+                if !self.warnings.contains(&warning) {
+                    self.warnings.push(warning);
+                }
+            }
+            if length > max_useful_bytes {
+                let (length, whole) = (bytes(length), bytes(self.release.length));
+                let advice = match recompression {
+                    RecompressionSupport::Absent => "; update Updraft at the seed if compressed files are the cause",
+                    RecompressionSupport::Seed | RecompressionSupport::Fleet => "",
                 };
                 self.warnings
-                    .push(format!("no patch from {from}: {length} instead of {whole} would save too little{why}"));
+                    .push(format!("no patch from {from}: {length} instead of {whole} would save too little{advice}"));
                 continue;
             }
+            let MadePatch { bytes: made, temporary_bytes, .. } = made;
+            let space = temporary_space(store, temporary_bytes.unwrap_or(0))?;
             let max_bytes = self.release.content.length;
-            let manifest = apply_patch(&old, Cursor::new(&made), self.level, max_bytes, &mut io::sink())?;
+            let manifest = apply_patch(&old, Cursor::new(&made), self.level, max_bytes, &space, &mut io::sink())?;
             if manifest != *self.manifest {
                 return Err(PatchFailure::NotReproducible);
             }
             let manifest = store_patch(&made, store)?;
             let (product, from, to) = (self.release.id.product.clone(), base.artifact, self.release.artifact);
             let (sha256, length, level) = (*manifest.artifact(), manifest.length(), self.level);
-            let patch = Patch { product, from, to, sha256, length, manifest: manifest_ref(&manifest), level };
+            let patch =
+                Patch { product, from, to, sha256, length, manifest: manifest_ref(&manifest), level, temporary_bytes };
             self.patches.push(PreparedPatch { patch, manifest: Arc::new(manifest), from: base.id.version.clone() });
         }
         Ok(())
     }
+}
+
+/// Whether a changed file whose compressed data is sent as it is explains much of a large patch.
+fn is_main_cause(file_bytes: u64, patch_bytes: u64) -> bool {
+    file_bytes >= patch_bytes / 10 && patch_bytes >= MIN_SAVED_BYTES.max(file_bytes / 20)
+}
+
+fn temporary_space(store: &Store, max_bytes: u64) -> Result<TemporarySpace<'static>, PublishError> {
+    let file = store.temp_file().map_err(PublishError::Temporary)?.into_file();
+    Ok(TemporarySpace::new(file, max_bytes, &|| true))
 }
 
 /// Reads the files of a release from its artifact in the store.

@@ -17,7 +17,9 @@ use std::path::{Component, Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Instant, UNIX_EPOCH};
 
-use updraft_delta::tree::{self, EntryKind, ReadSeek, SourceTree, TreeEntry, TreeSink};
+use updraft_delta::tree::{
+    self, CreateLimits, EntryKind, ReadSeek, SourceTree, TemporarySpace, TreeDiff, TreeEntry, TreeSink,
+};
 
 const THREADS: usize = 2;
 
@@ -38,13 +40,25 @@ fn main() -> Result<(), Box<dyn Error>> {
 
 fn create(old: &Path, new: &Path, patch: &Path) -> Result<(), Box<dyn Error>> {
     let (old, new) = (Directory::read(old)?, Directory::read(new)?);
-    Ok(fs::write(patch, old.with_tree(|old| new.with_tree(|new| tree::create(old, new, THREADS)))?)?)
+    Ok(fs::write(patch, old.with_tree(|old| new.with_tree(|new| smaller_patch(old, new)))?)?)
+}
+
+/// Makes a patch in each of the two formats, and returns the smaller one.
+fn smaller_patch(old: SourceTree<'_>, new: SourceTree<'_>) -> Result<Vec<u8>, Box<dyn Error>> {
+    let (diff, limits) = (TreeDiff::new(old, new)?, CreateLimits::with_threads(THREADS));
+    let plain = diff.create(limits)?;
+    let recompressing = diff.create_recompressing(limits, &temporary_space()?)?;
+    Ok(recompressing.bytes.filter(|patch| patch.len() < plain.len()).unwrap_or(plain))
+}
+
+fn temporary_space() -> io::Result<TemporarySpace<'static>> {
+    Ok(TemporarySpace::new(tempfile::tempfile()?, u64::MAX, &|| true))
 }
 
 fn apply(old: &Path, patch: &Path, new: &Path) -> Result<(), Box<dyn Error>> {
     let old = Directory::read(old)?;
     let mut new = NewDirectory { top: new, old: &old, file: None };
-    Ok(old.with_tree(|tree| tree::apply(tree, File::open(patch)?, &mut new))?)
+    Ok(old.with_tree(|tree| tree::apply(tree, File::open(patch)?, &mut new, &temporary_space()?))?)
 }
 
 /// Prints a table with a row for each pair. Each step runs as a process of its own, so that its memory is known.
@@ -115,8 +129,7 @@ impl Directory {
 
     /// Total size of all files.
     fn kilobytes(&self) -> f64 {
-        let length = |entry: &TreeEntry| if let EntryKind::File { length } = entry.kind { length } else { 0 };
-        let bytes: u64 = self.entries.iter().map(length).sum();
+        let bytes: u64 = self.entries.iter().map(TreeEntry::length).sum();
         f64::from(u32::try_from(bytes / 1000).unwrap_or(u32::MAX))
     }
 

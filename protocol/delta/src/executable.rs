@@ -9,6 +9,8 @@ mod go;
 mod macho;
 mod pe;
 
+use std::collections::BTreeSet;
+
 use crate::region::{ImageRegion, MAX_REGIONS, RegionKind};
 
 /// A section of an executable, with the load address that the executable states.
@@ -105,6 +107,43 @@ fn programs(file: &[u8]) -> Vec<(u32, &[u8])> {
         Some((start, file.get(start as usize..)?.get(..length as usize)?))
     };
     (0..number(4)).filter_map(program).collect()
+}
+
+/// Finds the executables anywhere in the old and the new files, each with its position in its image. Leaves out those that
+/// both images have, because their regions would only make the patch larger.
+pub(crate) fn changed_programs(files: [Vec<(u32, &[u8])>; 2]) -> [Vec<(u32, &[u8])>; 2] {
+    let [old, new] = files.map(|files| {
+        let programs = files.into_iter().flat_map(|(position, file)| {
+            embedded_programs(file).map(move |(at, length)| (position + at as u32, &file[at..], length))
+        });
+        programs.map(|(position, rest, length)| (position, rest, *blake3::hash(&rest[..length]).as_bytes())).collect()
+    });
+    [(&old, &new), (&new, &old)].map(|(these, others): (&Vec<_>, &Vec<_>)| {
+        let others: BTreeSet<_> = others.iter().map(|(_, _, hash)| hash).collect();
+        these
+            .iter()
+            .filter(|(_, _, hash)| !others.contains(hash))
+            .map(|&(position, rest, _)| (position, rest))
+            .collect()
+    })
+}
+
+/// The offset of each executable in `file`, and its length up to the end of its last section.
+fn embedded_programs(file: &[u8]) -> impl Iterator<Item = (usize, usize)> {
+    let is_magic = |bytes: &[u8]| matches!(bytes, b"\x7fELF" | b"MZ\x90\0" | b"MZx\0" | b"\xcf\xfa\xed\xfe");
+    let mut next = 0;
+    std::iter::from_fn(move || {
+        loop {
+            let at = next + file[next..].windows(4).position(is_magic)?;
+            let ends =
+                sections(&file[at..]).0.into_iter().filter_map(|section| Some(section.position? + section.length));
+            let length = ends.max().unwrap_or(0) as usize;
+            next = at + length.max(1);
+            if length > 0 {
+                return Some((at, length));
+            }
+        }
+    })
 }
 
 /// The lowest address in an image. Above zero, so that address 0 can mean "not loaded".

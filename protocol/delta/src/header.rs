@@ -1,6 +1,6 @@
 //! The header of each image in a patch: lengths, and the hash of the new content.
 
-use std::io::Read;
+use std::io::{self, Read};
 
 use crate::DeltaError;
 use crate::coder::STREAM_COUNT;
@@ -85,15 +85,16 @@ pub(crate) fn write_varint(patch: &mut Vec<u8>, mut number: u64) {
     patch.push(number as u8);
 }
 
-pub(crate) fn read_varint(patch: &mut dyn Read) -> Result<u64, DeltaError> {
+/// Reads a number of up to 63 bits that `write_varint` wrote.
+pub(crate) fn read_varint(bytes: &mut dyn Read) -> io::Result<u64> {
     let mut number = 0;
     for index in 0..9 {
         let mut byte = [0];
-        patch.read_exact(&mut byte)?;
+        bytes.read_exact(&mut byte)?;
         number |= u64::from(byte[0] & 0x7f) << (7 * index);
         if byte[0] < 0x80 {
             return Ok(number);
         }
     }
-    Err(DeltaError::Damaged("a number has too many digits"))
+    Err(io::Error::new(io::ErrorKind::InvalidData, "a number has too many digits"))
 }

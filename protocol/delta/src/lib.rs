@@ -18,6 +18,8 @@
 //! | `model`, `coder`, `streams` | store all of it in few bits |
 //!
 //! The applier runs the same code from `address_map` on. See `coder`.
+//!
+//! Compressed files are decompressed before all this, and recompressed after it: see `codec`, `deflate` and `spool`.
 
 #![warn(missing_docs)]
 #![allow(
@@ -29,9 +31,11 @@
 
 mod address_map;
 mod body;
+mod codec;
 mod coder;
 mod copies;
 mod decoder;
+mod deflate;
 mod executable;
 mod header;
 mod image;
@@ -40,6 +44,7 @@ mod model;
 mod old;
 mod references;
 mod region;
+mod spool;
 mod streams;
 mod translate;
 pub mod tree;
@@ -69,6 +74,14 @@ pub enum DeltaError {
     /// The format cannot express this content.
     #[error("no patch is possible: {0}")]
     Unsupported(&'static str),
+    /// Making the patch would exceed [`tree::CreateLimits::memory_bytes`].
+    #[error("it takes about {} MiB of memory, and {} MiB are free", .needed >> 20, .free >> 20)]
+    Memory {
+        /// The estimate, in bytes.
+        needed: u64,
+        /// The limit, in bytes.
+        free: u64,
+    },
     /// The hash of the result is not the one in the patch.
     #[error("the result is wrong: the patch was made for other old content, or is damaged")]
     HashMismatch,

@@ -1,6 +1,7 @@
 //! Single images: they restore the new content, and are small. `trees` tests whole patches, and `tests/damage.rs` damages
 //! them.
 
+mod compressed;
 mod formats;
 mod programs;
 mod regions;

@@ -11,8 +11,10 @@
 //! | `pairs` | distributes old and new files over images |
 //! | `join` | reads many files as one content |
 //! | `split` | writes one content as many files |
+//! | `compressed` | decompresses files before all this, and recompresses them afterwards |
 
 mod bases;
+mod compressed;
 mod join;
 mod listing;
 mod pairs;
@@ -23,14 +25,15 @@ use std::io::{self, Cursor, Read, Seek};
 
 use serde::{Deserialize, Serialize};
 
-use crate::DeltaError;
 use crate::header::{ImageHeader, MAX_IMAGES, read_image_count, write_varint};
 use crate::image::{self, ImageContent};
-use join::JoinedReader;
+use crate::{DeltaError, executable};
+use join::{FileExtent, JoinedReader};
 use listing::FileSource;
 use split::SplitWriter;
 
 pub use crate::old::ReadSeek;
+pub use crate::spool::TemporarySpace;
 
 /// The magic bytes at the start of a patch. The last byte is the version of the format.
 const MAGIC: [u8; 4] = *b"udt\x03";
@@ -39,6 +42,10 @@ const MAGIC: [u8; 4] = *b"udt\x03";
 const MAX_LISTING_BYTES: u64 = 512 << 20;
 /// Size, in bytes, that a new list may have beyond twice the old one. Enough for some 200,000 files.
 const LISTING_GROWTH_BYTES: u64 = 24 << 20;
+
+/// The memory for making a patch: for each byte of its largest image, and fixed. Measured with programs of 10 to 126 MB.
+const MEMORY_PER_BYTE: u64 = 12;
+const FIXED_MEMORY_BYTES: u64 = 200 << 20;
 
 /// Alignment of each file within an image, in bytes, so that aligned contents stay aligned.
 const ALIGNMENT: u64 = 16;
@@ -58,13 +65,12 @@ pub struct TreeEntry {
 
 impl TreeEntry {
     /// A file without permissions and time.
-    #[cfg(test)]
     fn file(path: &str, length: u64) -> Self {
         Self { path: path.into(), mode: 0, modified: 0, kind: EntryKind::File { length } }
     }
 
     /// The size of a file, in bytes; 0 for other entries.
-    fn length(&self) -> u64 {
+    pub fn length(&self) -> u64 {
         if let EntryKind::File { length } = self.kind { length } else { 0 }
     }
 }
@@ -127,16 +133,92 @@ pub trait TreeSink {
     fn write(&mut self, bytes: &[u8]) -> io::Result<()>;
 }
 
-/// Makes a patch from one tree to another, on at most `threads` threads.
+/// Limits on the resources for making a patch.
+#[derive(Clone, Copy, Debug)]
+pub struct CreateLimits {
+    /// Maximum number of threads.
+    pub threads: usize,
+    /// The memory that is free, in bytes.
+    pub memory_bytes: u64,
+}
+
+impl CreateLimits {
+    /// No limit but that on threads.
+    pub fn with_threads(threads: usize) -> Self {
+        Self { threads, memory_bytes: u64::MAX }
+    }
+}
+
+/// The result of [`TreeDiff::create_recompressing`].
+#[derive(Debug)]
+pub struct RecompressingPatch {
+    /// The patch; `None` if no stream changed that can be recompressed.
+    pub bytes: Option<Vec<u8>>,
+    /// The size of the [`TemporarySpace`] that applying it needs.
+    pub temporary_bytes: u64,
+    /// The changed files with compressed data that stays as it is: the index of each, and the name of the format.
+    pub opaque_files: BTreeMap<usize, &'static str>,
+}
+
+/// Two trees whose files were compared, and between which patches can be made.
+#[derive(Debug)]
+pub struct TreeDiff<'o, 'n> {
+    old: SourceTree<'o>,
+    new: SourceTree<'n>,
+    changes: FileChanges,
+}
+
+impl<'o, 'n> TreeDiff<'o, 'n> {
+    /// Reads all files of both trees once.
+    ///
+    /// # Errors
+    ///
+    /// [`DeltaError::Read`] if a file cannot be read or is shorter than listed.
+    pub fn new(old: SourceTree<'o>, new: SourceTree<'n>) -> Result<Self, DeltaError> {
+        Ok(Self { old, new, changes: FileChanges::find(old, new)? })
+    }
+
+    /// Makes a patch that takes compressed files as plain bytes. Every version of this crate reads its format.
+    ///
+    /// # Errors
+    ///
+    /// [`DeltaError::Read`] if a file cannot be read. [`DeltaError::Unsupported`] if a tree exceeds the limits of the
+    /// format or a path contains NUL. [`DeltaError::Memory`] if the changed files are too large for `limits`.
+    pub fn create(&self, limits: CreateLimits) -> Result<Vec<u8>, DeltaError> {
+        let mut patch = MAGIC.to_vec();
+        write_images(self.old, self.new, &self.changes, ProgramSearch::WholeFiles, limits, &mut patch)?;
+        Ok(patch)
+    }
+
+    /// Makes a patch that sees through deflate and xz. Applying it takes longer, and it is not always smaller.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::create`], and [`DeltaError::Read`] if `space` is too small.
+    pub fn create_recompressing(
+        &self,
+        limits: CreateLimits,
+        space: &TemporarySpace<'_>,
+    ) -> Result<RecompressingPatch, DeltaError> {
+        compressed::create(self.old, self.new, &self.changes, limits, space)
+    }
+}
+
+/// Makes a patch with [`TreeDiff::create`], on at most `threads` threads.
 ///
 /// # Errors
 ///
-/// [`DeltaError::Read`] if a file cannot be read or is shorter than listed. [`DeltaError::Unsupported`] if a tree
-/// exceeds the limits of the format or a path contains NUL.
+/// As that function.
 pub fn create(old: SourceTree<'_>, new: SourceTree<'_>, threads: usize) -> Result<Vec<u8>, DeltaError> {
-    let mut patch = MAGIC.to_vec();
-    write_images(old, new, &FileChanges::find(old, new)?, threads, &mut patch)?;
-    Ok(patch)
+    TreeDiff::new(old, new)?.create(CreateLimits::with_threads(threads))
+}
+
+/// The places in which executables are looked for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ProgramSearch {
+    WholeFiles,
+    /// Also inside files, because uncompressed data is mostly an archive.
+    Anywhere,
 }
 
 /// Appends the list of files and the changed content to `patch`.
@@ -144,7 +226,8 @@ fn write_images(
     old: SourceTree<'_>,
     new: SourceTree<'_>,
     changes: &FileChanges,
-    threads: usize,
+    search: ProgramSearch,
+    limits: CreateLimits,
     patch: &mut Vec<u8>,
 ) -> Result<(), DeltaError> {
     let images = pairs::plan_images(old, new, changes)?;
@@ -164,14 +247,42 @@ fn write_images(
         return Err(DeltaError::Unsupported("a tree has too much changed content"));
     }
 
-    let plain = |bytes| ImageContent { bytes, files: &[] };
-    image::create(plain(&old_listing), plain(&new_listing), 0, threads, patch)?;
+    let sizes = images.iter().flat_map(|image| [&image.old, &image.new]);
+    let sizes = sizes.map(|extents| extents.iter().map(FileExtent::padded_length).sum());
+    let largest = sizes.fold(old_listing.len().max(new_listing.len()) as u64, u64::max);
+    let needed = FIXED_MEMORY_BYTES + largest * MEMORY_PER_BYTE;
+    if needed > limits.memory_bytes {
+        return Err(DeltaError::Memory { needed, free: limits.memory_bytes });
+    }
+
+    write_table(&old_listing, &new_listing, limits, patch)?;
     write_varint(patch, images.len() as u64);
     for image in images {
         let (old, new) = (JoinedReader::new(old, image.old).read_all()?, JoinedReader::new(new, image.new).read_all()?);
-        image::create(old.content(&old.files()), new.content(&new.files()), image.shift, threads, patch)?;
+        let mut files = [old.files(), new.files()];
+        if search == ProgramSearch::Anywhere {
+            files = executable::changed_programs(files);
+        }
+        image::create(old.content(&files[0]), new.content(&files[1]), image.shift, limits.threads, patch)?;
     }
     Ok(())
+}
+
+/// Appends an image that makes the bytes `new` from `old`.
+fn write_table(old: &[u8], new: &[u8], limits: CreateLimits, patch: &mut Vec<u8>) -> Result<(), DeltaError> {
+    let plain = |bytes| ImageContent { bytes, files: &[] };
+    image::create(plain(old), plain(new), 0, limits.threads, patch)
+}
+
+/// The inverse of `write_table`. Refuses more than `max_bytes`.
+fn read_table(old: &[u8], patch: &mut dyn ReadSeek, max_bytes: u64) -> Result<Vec<u8>, DeltaError> {
+    let header = ImageHeader::read(patch)?;
+    if header.new_length > max_bytes {
+        return Err(DeltaError::Damaged("a list is too long"));
+    }
+    let mut new = Vec::new();
+    image::apply(&mut Cursor::new(old), &header, patch, &mut new)?;
+    Ok(new)
 }
 
 /// Maximum size of the new list of files, in bytes. The limit follows the old list, so that a small patch cannot take
@@ -236,26 +347,33 @@ fn hashes(tree: SourceTree<'_>) -> io::Result<BTreeMap<usize, [u8; 32]>> {
 
 /// Applies a patch to `old`, and passes the resulting tree to `new`.
 ///
-/// Needs less than 64 MiB of memory beside the lists of files. Unchanged files are neither read nor verified. So a
-/// successful result is right only if `old` has the content from which the patch was created.
+/// Needs less than 64 MiB of memory beside the lists of files, and up to 140 MiB more to recompress xz. Unchanged files
+/// are neither read nor verified. So a successful result is right only if `old` has the content from which the patch was
+/// created.
 ///
 /// # Errors
 ///
-/// Fails if the patch has an unknown format, is damaged or was made for other old content, and if reading or `new`
-/// fails.
-pub fn apply(old: SourceTree<'_>, mut patch: impl Read + Seek, new: &mut dyn TreeSink) -> Result<(), DeltaError> {
+/// Fails if the patch has an unknown format, is damaged, was made for other old content or needs more than `space`, and
+/// if reading or `new` fails.
+pub fn apply(
+    old: SourceTree<'_>,
+    mut patch: impl Read + Seek,
+    new: &mut dyn TreeSink,
+    space: &TemporarySpace<'_>,
+) -> Result<(), DeltaError> {
     let mut magic = [0; MAGIC.len()];
     patch.read_exact(&mut magic)?;
-    if magic != MAGIC {
-        return Err(DeltaError::UnknownFormat);
+    match magic {
+        MAGIC => apply_images(old, &mut patch, new),
+        compressed::MAGIC => compressed::apply(old, &mut patch, new, space),
+        _ => Err(DeltaError::UnknownFormat),
     }
+}
+
+/// The inverse of `write_images`.
+fn apply_images(old: SourceTree<'_>, mut patch: &mut dyn ReadSeek, new: &mut dyn TreeSink) -> Result<(), DeltaError> {
     let old_listing = listing::write(old.entries);
-    let header = ImageHeader::read(&mut patch)?;
-    if header.new_length > max_new_listing_bytes(&old_listing) {
-        return Err(DeltaError::Damaged("too many files"));
-    }
-    let mut new_listing = Vec::new();
-    image::apply(&mut Cursor::new(&old_listing), &header, &mut patch, &mut new_listing)?;
+    let new_listing = read_table(&old_listing, patch, max_new_listing_bytes(&old_listing))?;
     let mut listing = &new_listing[..];
     let entries = listing::read_entries(&mut listing)?;
     let sources = listing::read_sources(&mut listing, &entries, old.entries)?;

@@ -7,7 +7,7 @@ use std::io::{self, Cursor};
 use std::sync::{Mutex, PoisonError};
 
 use cap::Cap;
-use updraft_delta::tree::{self, EntryKind, ReadSeek, SourceTree, TreeEntry, TreeSink};
+use updraft_delta::tree::{self, EntryKind, ReadSeek, SourceTree, TemporarySpace, TreeEntry, TreeSink};
 
 #[path = "../src/tests/programs.rs"]
 mod programs;
@@ -61,7 +61,8 @@ fn create(old: &[u8], new: &[u8]) -> Vec<u8> {
 /// Whether a patch is accepted. If so, the result has the hash that the patch names, so its length is enough here.
 fn is_accepted(old: &[u8], patch: &[u8], new: &[u8]) -> bool {
     let mut expected = Expected(new);
-    let is_ok = with_tree(old, |old| tree::apply(old, Cursor::new(patch), &mut expected)).is_ok();
+    let is_ok =
+        with_tree(old, |old| tree::apply(old, Cursor::new(patch), &mut expected, &TemporarySpace::none())).is_ok();
     assert!(!is_ok || expected.0.is_empty(), "the result is too short, and nobody noticed");
     is_ok
 }

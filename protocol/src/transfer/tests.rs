@@ -105,6 +105,7 @@ fn control() -> impl Strategy<Value = ControlMessage> {
                     labels: labels.iter().map(|(key, value)| (label(key), label(value))).collect(),
                     products: [((closed.product.clone(), closed.channel.clone()), record)].into(),
                     agent: labels.values().next().map(|value| label(value)),
+                    patch_schema: Some(2).filter(|_| !labels.is_empty()),
                     closed: vec![closed],
                 }))
             }),
@@ -286,6 +287,7 @@ fn the_longest_status_fits_a_frame() {
         name: Some(quotes(0)),
         labels: (0..MAX_LABELS).map(|number| (quotes(number), quotes(0))).collect(),
         agent: Some(quotes(0)),
+        patch_schema: Some(u64::MAX),
         closed: (0..MAX_CLOSED_GATES).map(closed).collect(),
         products: products.collect(),
     };

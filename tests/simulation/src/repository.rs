@@ -264,6 +264,7 @@ impl TestRepository {
             length: manifest.length(),
             manifest: ManifestRef { sha256, length: encoded.len() as u64 },
             level,
+            temporary_bytes: None,
         };
         self.change(&RoleName::releases(&product()), now, |role| {
             role.targets.insert(patch.path(), patch.to_target());

@@ -9,13 +9,14 @@ use updraft_engine::io::{
     ActivationSettings, Effect, EventKind, FailureCause, HealthPolicy, HealthProbe, Input, InstallEffect,
     InstallResponse, InstalledRelease, NodeRecord, Now, PatchStep, StepFailure, StoreEffect, SwarmEffect, SwarmInput,
 };
-use updraft_engine::publish::patch_bases::patch_bases;
+use updraft_engine::publish::patch_bases::{patch_bases, recompression_support};
 use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::Manifest;
 use updraft_protocol::meta::{MetaFile, MetaResponse};
 use updraft_protocol::names::{Channel, Platform, ReleaseId};
 use updraft_protocol::node_status::ProductRecord;
+use updraft_protocol::patch::{RECOMPRESSING_SCHEMA, RecompressionSupport};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::release::ArtifactFormat;
 use updraft_protocol::time::UtcTime;
@@ -475,6 +476,23 @@ pub(super) fn machine(number: u8, version: &str) -> (PeerId, NodeRecord) {
     let runs = ProductRecord { runs: version.parse().ok(), last: None, ..ProductRecord::default() };
     record.products = [(("app".parse().expect("a name"), Channel::stable()), runs)].into();
     (PeerId::from_bytes(&[number; 8]).expect("in bounds"), record)
+}
+
+#[test]
+fn a_fleet_supports_recompression_once_every_machine_with_the_product_does() {
+    let support = |product: &str, change: fn(&mut NodeRecord)| {
+        let (mut updated, mut other) = (machine(1, "1.0.0"), machine(2, "1.0.0"));
+        updated.1.status.patch_schema = Some(RECOMPRESSING_SCHEMA);
+        change(&mut other.1);
+        recompression_support(&product.parse().expect("a name"), &[updated, other].into())
+    };
+    assert_eq!(support("app", |_| ()), RecompressionSupport::Seed);
+    assert_eq!(support("tool", |_| ()), RecompressionSupport::Fleet);
+    assert_eq!(support("app", |node| node.is_missed = true), RecompressionSupport::Fleet);
+    assert_eq!(
+        support("app", |node| node.status.patch_schema = Some(RECOMPRESSING_SCHEMA)),
+        RecompressionSupport::Fleet
+    );
 }
 
 #[test]

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use updraft::engine::install::release_dir;
 use updraft::engine::io::PatchStep;
 use updraft::{ArtifactFiles, InstallDir, PackOptions, make_patch, pack};
+use updraft_delta::tree::TemporarySpace;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::patch::Patch;
 use updraft_protocol::release::{ArtifactFormat, ManifestRef, Release};
@@ -60,7 +61,8 @@ impl UpdateBench {
             let content = tempfile::tempfile_in(directory).expect("a file");
             ArtifactFiles::read(path, ArtifactFormat::TarZst, &release.content, content).expect("readable")
         };
-        let bytes = make_patch(&read(&old, &from), &read(&new, &to)).expect("a patch");
+        let bytes =
+            make_patch(&read(&old, &from), &read(&new, &to), u64::MAX, &TemporarySpace::none()).expect("a patch").bytes;
         let patch = directory.join("patch");
         fs::write(&patch, &bytes).expect("writable");
         let description = Patch {
@@ -71,6 +73,7 @@ impl UpdateBench {
             length: bytes.len() as u64,
             manifest: ManifestRef { sha256: Digest::ZERO, length: 1 },
             level: Some(LEVEL),
+            temporary_bytes: None,
         };
         let step = PatchStep { patch: Arc::new(description), from, to, before: None };
         Self { directory: directory.to_owned(), artifacts: [old, new], patch, step }

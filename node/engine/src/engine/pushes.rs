@@ -16,7 +16,7 @@ use crate::io::{EventKind, MetaResult, Now, PushInput, PushedRole, SwarmEffect};
 use crate::metadata::catalog::{CatalogView, DownloadTarget};
 use crate::publish::incoming_pushes::{IncomingPushes, PushAction};
 use crate::publish::outgoing_push::{OutgoingPush, PushView};
-use crate::publish::patch_bases::patch_bases;
+use crate::publish::patch_bases::{patch_bases, recompression_support};
 use crate::publish::push_rule;
 use crate::transfer::fetch::PieceScheduler;
 
@@ -115,7 +115,11 @@ impl Engine {
         }
         if let Some(new) = self.pushes.incoming.queried_release(peer, &push) {
             let bases = patch_bases(&new.id, new.min_from.as_ref(), &[], &view, self.fleet());
-            return PushResponse::Bases { artifacts: bases.iter().map(|base| base.artifact).collect() };
+            let artifacts = bases.iter().map(|base| base.artifact).collect();
+            return PushResponse::Bases {
+                artifacts,
+                recompression: recompression_support(&new.id.product, self.fleet()),
+            };
         }
         let fetch = &self.fetch;
         let id = next_id(&mut self.pushes.next_id);

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use semver::Version;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::limits::MAX_PATCHES;
-use updraft_protocol::names::ReleaseId;
-use updraft_protocol::patch::Patch;
+use updraft_protocol::names::{Product, ReleaseId};
+use updraft_protocol::patch::{Patch, RECOMPRESSING_SCHEMA, RecompressionSupport};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::release::Release;
 
@@ -50,6 +50,17 @@ pub fn patch_bases(
     bases.sort_by(|(machines, release), (other, than)| (other, &than.id.version).cmp(&(machines, &release.id.version)));
     let limit = if named.is_empty() { DEFAULT_PATCHES } else { MAX_PATCHES };
     bases.into_iter().take(limit).map(|(_, release)| release.clone()).collect()
+}
+
+/// Tells, at a seed, whether all machines of the `fleet` that install `product` can apply a patch that sees through
+/// compressed files.
+pub fn recompression_support(product: &Product, fleet: &BTreeMap<PeerId, NodeRecord>) -> RecompressionSupport {
+    let installs = |node: &&NodeRecord| !node.is_missed && node.products.iter().any(|((other, _), _)| other == product);
+    if fleet.values().filter(installs).all(|node| node.status.patch_schema >= Some(RECOMPRESSING_SCHEMA)) {
+        RecompressionSupport::Fleet
+    } else {
+        RecompressionSupport::Seed
+    }
 }
 
 /// Returns the patches that are still needed, each as the digests of its base and its result. A patch is needed if it

@@ -1,8 +1,9 @@
 //! Patches between artifacts: what comes out is the new artifact, byte for byte.
 
-use std::io::Cursor;
+use std::io::{Cursor, Write as _};
 use std::sync::Arc;
 
+use updraft_delta::tree::TemporarySpace;
 use updraft_protocol::patch::Patch;
 
 use super::attributes::stats;
@@ -16,11 +17,15 @@ fn contents(artifact: &[u8], format: ArtifactFormat) -> ArtifactFiles {
     ArtifactFiles::read(&bench.artifact(), format, &anything(artifact).content, content).expect("readable")
 }
 
+fn space() -> TemporarySpace<'static> {
+    TemporarySpace::new(Cursor::new(Vec::new()), u64::MAX, &|| true)
+}
+
 /// Makes a patch and applies it. Returns its size.
 fn patched(old: &ArtifactFiles, new: &[u8], format: ArtifactFormat, level: Option<u8>) -> usize {
-    let patch = make_patch(old, &contents(new, format)).expect("a patch");
+    let patch = make_patch(old, &contents(new, format), 0, &space()).expect("a patch").bytes;
     let mut made = Vec::new();
-    let manifest = apply_patch(old, Cursor::new(&patch), level, 1 << 30, &mut made).expect("applied");
+    let manifest = apply_patch(old, Cursor::new(&patch), level, 1 << 30, &space(), &mut made).expect("applied");
     assert!(made == new, "another artifact");
     assert_eq!(*manifest.artifact(), Digest::of(new));
     patch.len()
@@ -73,19 +78,24 @@ fn a_single_file_is_made_from_an_older_one() {
     assert!(size < 1_000, "{size} bytes");
 }
 
+/// A gzip file in which one line depends on `version`.
+fn layer(version: u32) -> Vec<u8> {
+    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
+    for line in std::iter::once(version * 1_000_000).chain(0..20_000) {
+        writeln!(encoder, "line {}", line.wrapping_mul(2_654_435_761)).expect("memory");
+    }
+    encoder.finish().expect("memory")
+}
+
 #[test]
-fn compressed_files_that_changed_are_known() {
-    let gzip = |end: &[u8]| plain([b"\x1f\x8b".as_slice(), &[0; 100], end].concat());
-    let of = |files: TestTree| {
-        let source = temporary();
-        make(source.path(), &files);
-        contents(&pack_bytes(source.path(), 1).expect("packed").0, ArtifactFormat::TarZst)
-    };
-    let old = of(TestTree::from([(path(b"same.gz"), gzip(b"1")), (path(b"index.gz"), gzip(b"1"))]));
-    let new = [(path(b"same.gz"), gzip(b"1")), (path(b"index.gz"), gzip(b"2")), (path(b"index"), plain(*b"2"))];
-    let new = of(TestTree::from(new));
-    assert_eq!(new.changed_compressed(&old, 1).expect("readable"), ["index.gz"]);
-    assert!(new.changed_compressed(&old, 1_000).expect("readable").is_empty(), "too small to matter");
+fn a_patch_sees_through_compressed_files_unless_a_plain_one_will_do() {
+    let [old, new] = [0, 1].map(|version| contents(&layer(version), ArtifactFormat::File));
+    let size = patched(&old, &layer(1), ArtifactFormat::File, None);
+    assert!(size < 1_000, "{size} bytes");
+    let plain = make_patch(&old, &new, u64::MAX, &space()).expect("a patch");
+    assert!(plain.temporary_bytes.is_none() && plain.bytes.len() > 10_000);
+    let without_space = make_patch(&old, &new, 0, &TemporarySpace::none()).expect("a patch");
+    assert!(without_space.bytes == plain.bytes && without_space.recompression_error.is_some());
 }
 
 #[test]
@@ -95,16 +105,17 @@ fn features_that_entries_cannot_describe_prevent_a_patch() {
     make(source.path(), &odd);
     let artifact = pack_bytes(source.path(), 1).expect("packed").0;
     let odd = contents(&artifact, ArtifactFormat::TarZst);
-    let error = make_patch(&odd, &odd).expect_err("no patch").to_string();
+    let error = make_patch(&odd, &odd, 0, &space()).expect_err("no patch").to_string();
     assert_eq!(error, "it has names that are not UTF-8, which patches cannot describe");
 }
 
 #[test]
 fn a_patch_that_makes_too_much_is_stopped() {
     let old = contents(b"old", ArtifactFormat::File);
-    let patch = make_patch(&old, &contents(&vec![7; 100_000], ArtifactFormat::File)).expect("a patch");
+    let patch =
+        make_patch(&old, &contents(&vec![7; 100_000], ArtifactFormat::File), 0, &space()).expect("a patch").bytes;
     let mut made = Vec::new();
-    assert!(apply_patch(&old, Cursor::new(&patch), None, 99_999, &mut made).is_err());
+    assert!(apply_patch(&old, Cursor::new(&patch), None, 99_999, &space(), &mut made).is_err());
     assert!(made.is_empty());
 }
 
@@ -118,8 +129,10 @@ struct PatchFixture {
 
 impl PatchFixture {
     fn new() -> Self {
-        let old = artifact(&tree(), 1);
         let mut next = tree();
+        next.insert(path(b"layer.gz"), plain(layer(0)));
+        let old = artifact(&next, 1);
+        next.insert(path(b"layer.gz"), plain(layer(1)));
         next.insert(path(b"bin/run"), program(*b"#!/bin/sh\nexit 1\n"));
         next.insert(path(b"moved"), program(vec![7; 300_000]));
         next.remove(&path(b"one block"));
@@ -131,8 +144,9 @@ impl PatchFixture {
             Arc::new(release)
         };
         let (from, to) = (release(&old, "1.0.0"), release(&new, "1.1.0"));
-        let patch = make_patch(&contents(&old, ArtifactFormat::TarZst), &contents(&new, ArtifactFormat::TarZst))
-            .expect("a patch");
+        let [old_files, new_files] = [&old, &new].map(|artifact| contents(artifact, ArtifactFormat::TarZst));
+        let MadePatch { bytes: patch, temporary_bytes, .. } =
+            make_patch(&old_files, &new_files, 0, &space()).expect("a patch");
         let description = Patch {
             product: from.id.product.clone(),
             from: from.artifact,
@@ -141,6 +155,7 @@ impl PatchFixture {
             length: patch.len().try_into().expect("small"),
             manifest: ManifestRef { sha256: Digest::ZERO, length: 1 },
             level: Some(1),
+            temporary_bytes,
         };
         let bench = UnpackFixture::new(&patch);
         let directory = InstallDir::new(&bench.directory.path().join("app"));
@@ -225,6 +240,20 @@ fn a_patch_that_makes_other_files_than_were_signed_is_refused() {
         let error = update.apply().expect_err("refused");
         assert!(error.contains(refusal), "{error}");
         assert!(!update.tree(&update.step.to).exists());
+    }
+}
+
+#[test]
+fn a_patch_gets_no_more_temporary_space_than_was_signed_and_is_free() {
+    let mut update = PatchFixture::new();
+    let needed = update.step.patch.temporary_bytes.expect("it sees through the layer");
+    for signed in [None, Some(needed - 1), Some(u64::MAX)] {
+        Arc::make_mut(&mut update.step.patch).temporary_bytes = signed;
+        let (patch, name) = (update.bench.artifact(), release_dir(&update.step.to));
+        let error =
+            update.directory.stage_patched("2", &update.step, &patch, &name, &mut || true).expect_err("refused");
+        assert_eq!(error.missing_bytes(), None, "the artifact is fetched instead");
+        assert_eq!(fs::read_dir(update.bench.directory.path().join("app/staging")).expect("there").count(), 0);
     }
 }
 

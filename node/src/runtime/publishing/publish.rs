@@ -21,7 +21,8 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::Manifest;
-use updraft_protocol::names::Product;
+use updraft_protocol::names::{Platform, Product};
+use updraft_protocol::patch::RecompressionSupport;
 use updraft_protocol::release::Release;
 use updraft_protocol::tuf::RoleName;
 
@@ -37,13 +38,13 @@ use crate::control::messages::{ApiResponse, ErrorBody, ErrorCode, ProgressPhase,
 use crate::control::reply::ReplySender;
 use crate::engine::io::{EventKind, Input, NodeEvent, OperatorCommand, PushedRole};
 use crate::engine::metadata::catalog::CatalogView;
-use crate::engine::publish::patch_bases::patch_bases;
+use crate::engine::publish::patch_bases::{patch_bases, recompression_support};
 use crate::engine::publish::push_rule::RuleError;
 use crate::engine::publish::pushed::{self, NewRelease};
 use crate::engine::publish::retire::retirable;
 use crate::publisher::keys::KeyStore;
 use crate::publisher::publisher_keys::PublisherKeys;
-use crate::publisher::{self, PreparedRelease, PublishError};
+use crate::publisher::{self, PatchBases, PreparedRelease, PublishError};
 use crate::runtime::Runtime;
 use crate::runtime::api::calls::{CallHandler, CallResult, failure};
 use crate::runtime::api::views::fetch_progress as fetching_progress;
@@ -332,32 +333,36 @@ impl PublishSession {
         &self,
         request: &Arc<PublishRequest>,
         prepared: &Arc<PreparedRelease>,
-    ) -> Result<(Vec<Arc<Release>>, Vec<Digest>), ErrorBody> {
+    ) -> Result<(PatchBases, Vec<Digest>), ErrorBody> {
         if request.no_patches || !prepared.may_have_patches() {
-            return Ok((Vec::new(), Vec::new()));
+            return Ok((PatchBases::default(), Vec::new()));
         }
         let view = self.wait_for_seed(false).await?;
         if is_listed(&prepared.release, &view) {
-            return Ok((Vec::new(), Vec::new()));
+            return Ok((PatchBases::default(), Vec::new()));
         }
         let (wanted, known) = (request.clone(), view.clone());
         let choosing = self.event_loop.query(move |runtime| {
-            patch_bases(&wanted.id(), wanted.min_from.as_ref(), &wanted.patch_from, &known, runtime.engine.fleet())
+            let fleet = runtime.engine.fleet();
+            let releases = patch_bases(&wanted.id(), wanted.min_from.as_ref(), &wanted.patch_from, &known, fleet);
+            PatchBases { releases, recompression: recompression_support(&wanted.product, fleet) }
         });
         let mut bases = choosing.await?;
-        if self.event_loop.is_seed() || bases.is_empty() {
+        if self.event_loop.is_seed() || bases.releases.is_empty() {
             return Ok((bases, Vec::new()));
         }
-        if request.patch_from.is_empty() {
-            // Only the seed knows what the fleet runs.
-            let new = Some((prepared.clone(), request.clone()));
-            let mut query = self.sign_role(&request.product, new, Vec::new(), view.clone()).await?;
-            query.push.asks_bases = true;
-            if let SubmitOutcome::Bases(artifacts) = self.submit(query).await? {
-                bases = artifacts.iter().filter_map(|artifact| view.release_of(artifact)).cloned().collect();
+        // Only the seed knows what the fleet runs.
+        let new = Some((prepared.clone(), request.clone()));
+        let mut query = self.sign_role(&request.product, new, Vec::new(), view.clone()).await?;
+        query.push.asks_bases = true;
+        bases.recompression = RecompressionSupport::Absent;
+        if let SubmitOutcome::Bases(artifacts, recompression) = self.submit(query).await? {
+            bases.recompression = recompression;
+            if request.patch_from.is_empty() {
+                bases.releases = artifacts.iter().filter_map(|artifact| view.release_of(artifact)).cloned().collect();
             }
         }
-        let wanted = bases.clone();
+        let wanted = bases.releases.clone();
         let fetching = self.event_loop.run(move |runtime| Box::pin(runtime.fetch_bases(wanted)));
         let fetched = fetching.await?;
         let (since, missing) = (Instant::now(), fetched.clone());
@@ -375,7 +380,7 @@ impl PublishSession {
         &self,
         request: &Arc<PublishRequest>,
         prepared: &PreparedRelease,
-        bases: Vec<Arc<Release>>,
+        bases: PatchBases,
     ) -> Result<PreparedRelease, ErrorBody> {
         let (request, mut prepared) = (request.clone(), prepared.clone());
         let (store, reply) = (self.event_loop.storage.store.clone(), self.reply.clone());

@@ -6,6 +6,7 @@ use std::io::{self, BufReader, BufWriter, Write};
 use std::path::Path;
 use std::sync::Arc;
 
+use updraft_delta::tree::TemporarySpace;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::Manifest;
 use updraft_protocol::release::Release;
@@ -95,7 +96,8 @@ pub(crate) fn rebuild(
             done => return done,
         }
     }
-    let needed = from.content.length.saturating_add(to.length).saturating_add(leave_free);
+    let temporary_bytes = patch.temporary_bytes.unwrap_or(0);
+    let needed = [to.length, temporary_bytes, leave_free].into_iter().fold(from.content.length, u64::saturating_add);
     if needed > free {
         return Err(RebuildError::PatchSpace { needed, free });
     }
@@ -105,7 +107,11 @@ pub(crate) fn rebuild(
     let (old, content) = (held(&from.artifact)?, store.temp_file()?.into_file());
     let old = ArtifactFiles::read(old.path(), from.format, &from.content, content).map_err(PatchError::from)?;
     let patch_file = BufReader::new(File::open(held(&patch.sha256)?.path())?);
-    put(to, store, is_stopping, |mut out| apply_patch(&old, patch_file, patch.level, to.content.length, &mut out))
+    let should_continue = || !is_stopping();
+    let space = TemporarySpace::new(store.temp_file()?.into_file(), temporary_bytes, &should_continue);
+    put(to, store, is_stopping, |mut out| {
+        apply_patch(&old, patch_file, patch.level, to.content.length, &space, &mut out)
+    })
 }
 
 /// Stores the output of `write`, but only if that output is exactly the artifact of `release`.

@@ -5,25 +5,35 @@ use std::io::{self, Cursor};
 use super::programs::{Architecture, Program, noise};
 use crate::DeltaError;
 use crate::old::ReadSeek;
-use crate::tree::{EntryKind, SourceTree, TreeEntry, TreeSink, apply, create};
+use crate::tree::{EntryKind, SourceTree, TemporarySpace, TreeEntry, TreeSink, apply, create};
 
 /// A tree in memory.
 #[derive(Clone, Debug, Default, PartialEq)]
-struct Files(Vec<(TreeEntry, Vec<u8>)>);
+pub(super) struct Files(Vec<(TreeEntry, Vec<u8>)>);
 
 impl Files {
-    fn add(mut self, path: &str, modified: i64, content: Vec<u8>) -> Self {
+    pub(super) fn add(mut self, path: &str, modified: i64, content: Vec<u8>) -> Self {
         let kind = EntryKind::File { length: content.len() as u64 };
         self.0.push((TreeEntry { path: path.into(), mode: 0o644, modified, kind }, content));
         self
     }
 
-    fn add_other(mut self, path: &str, kind: EntryKind) -> Self {
+    pub(super) fn add_without_metadata(self, content: Vec<u8>) -> Self {
+        let mut files = self.add("", 0, content);
+        files.0.last_mut().expect("one was added").0.mode = 0;
+        files
+    }
+
+    pub(super) fn into_contents(self) -> Vec<Vec<u8>> {
+        self.0.into_iter().map(|(_, content)| content).collect()
+    }
+
+    pub(super) fn add_other(mut self, path: &str, kind: EntryKind) -> Self {
         self.0.push((TreeEntry { path: path.into(), mode: 0o755, modified: 5, kind }, Vec::new()));
         self
     }
 
-    fn with_tree<T>(&self, run: impl FnOnce(SourceTree<'_>) -> T) -> T {
+    pub(super) fn with_tree<T>(&self, run: impl FnOnce(SourceTree<'_>) -> T) -> T {
         let entries: Vec<TreeEntry> = self.0.iter().map(|(entry, _)| entry.clone()).collect();
         let open =
             |index: usize| -> io::Result<Box<dyn ReadSeek>> { Ok(Box::new(Cursor::new(self.0[index].1.clone()))) };
@@ -32,10 +42,16 @@ impl Files {
 }
 
 /// Receives a tree, and takes what is the same from the old one.
-struct Received<'a> {
+pub(super) struct Received<'a> {
     old: &'a Files,
-    files: Files,
+    pub(super) files: Files,
     same: usize,
+}
+
+impl<'a> Received<'a> {
+    pub(super) fn new(old: &'a Files) -> Self {
+        Self { old, files: Files::default(), same: 0 }
+    }
 }
 
 impl TreeSink for Received<'_> {
@@ -55,14 +71,15 @@ impl TreeSink for Received<'_> {
 /// Checks that a patch restores the new tree. Returns its size, and how many files were the same.
 fn patch(old: &Files, new: &Files) -> (usize, usize) {
     let patch = old.with_tree(|old| new.with_tree(|new| create(old, new, 1))).expect("a patch");
-    let mut received = Received { old, files: Files::default(), same: 0 };
-    old.with_tree(|old| apply(old, Cursor::new(&patch), &mut received)).expect("a valid patch");
+    let mut received = Received::new(old);
+    old.with_tree(|old| apply(old, Cursor::new(&patch), &mut received, &TemporarySpace::none()))
+        .expect("a valid patch");
     assert!(received.files == *new, "the patch makes another tree");
     for at in (0..patch.len()).step_by(patch.len() / 50 + 1) {
         let mut damaged = patch.clone();
         damaged[at] ^= 0x11;
-        let mut received = Received { old, files: Files::default(), same: 0 };
-        let result = old.with_tree(|old| apply(old, Cursor::new(&damaged), &mut received));
+        let mut received = Received::new(old);
+        let result = old.with_tree(|old| apply(old, Cursor::new(&damaged), &mut received, &TemporarySpace::none()));
         assert!(result.is_err() || received.files == *new, "byte {at} changed the tree, and nobody noticed");
     }
     (patch.len(), received.same)
@@ -118,7 +135,7 @@ fn large_files_are_patched_in_several_images() {
     assert!(size < 1000, "{size} bytes");
 }
 
-fn random_bytes(length: u32) -> Vec<u8> {
+pub(super) fn random_bytes(length: u32) -> Vec<u8> {
     (0..length / 4).flat_map(|seed| noise(seed).to_le_bytes()).collect()
 }
 
@@ -153,8 +170,9 @@ fn a_long_list_of_files_may_be_patched_but_not_be_made_from_a_short_one() {
     new.0[899].0.modified = 2;
     let made = old.with_tree(|old| new.with_tree(|new| create(old, new, 1))).expect("a patch");
     let apply_to = |old: &Files| {
-        let mut received = Received { old, files: Files::default(), same: 0 };
-        old.with_tree(|old| apply(old, Cursor::new(&made), &mut received)).map(|()| received.files)
+        let mut received = Received::new(old);
+        old.with_tree(|old| apply(old, Cursor::new(&made), &mut received, &TemporarySpace::none()))
+            .map(|()| received.files)
     };
     assert!(apply_to(&old).expect("a valid patch") == new);
     assert!(matches!(apply_to(&Files::default()), Err(DeltaError::Damaged(_))));
@@ -163,7 +181,7 @@ fn a_long_list_of_files_may_be_patched_but_not_be_made_from_a_short_one() {
 #[test]
 fn other_files_are_no_patches() {
     let old = Files::default();
-    let mut received = Received { old: &old, files: Files::default(), same: 0 };
-    let refused = old.with_tree(|old| apply(old, Cursor::new(b"not a patch"), &mut received));
+    let mut received = Received::new(&old);
+    let refused = old.with_tree(|old| apply(old, Cursor::new(b"not a patch"), &mut received, &TemporarySpace::none()));
     assert!(matches!(refused, Err(DeltaError::UnknownFormat)));
 }

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use updraft::control::messages::ApiRequest;
 use updraft::control::results::{FetchView, PublishView};
@@ -11,6 +12,7 @@ use updraft_protocol::units::bytes;
 use updraft_tests::cluster::{
     Cluster, call, config, has_installed, head_version, product, status, tree, until, until_found,
 };
+use updraft_tests::process::run_to_end;
 use updraft_tests::{http, noise};
 
 /// A tree with a large file, of which a few bytes depend on the version.
@@ -36,6 +38,31 @@ async fn updated_once(source: &Path, cluster: &mut Cluster) {
 
 fn received(status: &StatusView) -> u64 {
     status.transfer.bytes_in
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_patch_sees_through_gzip_and_the_publisher_learns_that_it_cannot_see_through_zstd() {
+    let mut cluster = Cluster::start(0).await;
+    let source = cluster.scratch().join("source");
+    let write_compressed = |version: &str| {
+        let text = format!("{}{:?}", version.repeat(version.len()), noise("layer", 200_000));
+        fs::create_dir_all(&source).and_then(|()| fs::write(source.join("layer"), text)).expect("writable");
+        run_to_end(Command::new("gzip").arg("-fn").arg(source.join("layer")), "gzip").succeeded();
+        fs::write(source.join("other"), [&b"\x28\xb5\x2f\xfd"[..], &noise(version, 70_000)].concat())
+            .expect("writable");
+    };
+    write_compressed("1.0.0");
+    updated_once(&source, &mut cluster).await;
+    write_compressed("1.10.0");
+    let published = publish(&cluster, &source, "1.1.0").await;
+    let [patch] = &published.patches[..] else { panic!("no patch: {published:?}") };
+    assert!(patch.size_bytes < 75_000, "{patch:?}");
+    assert!(published.warnings.iter().any(|text| text.contains("other") && text.contains("zstd")), "{published:?}");
+    let saved = published.size_bytes - patch.size_bytes;
+    let is_whole = |status: &StatusView| has_installed(status, "1.1.0") && status.transfer.bytes_reused == saved;
+    until(&cluster.peers[0].node, "1.1.0, whole", is_whole).await;
+    assert_eq!(tree(&cluster.peers[0].install_dir.join("current")), tree(&source));
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

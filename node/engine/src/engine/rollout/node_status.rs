@@ -15,6 +15,7 @@ use updraft_protocol::members::MemberRole;
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::node_status::{ClosedGate, NodeStatus, ProductRecord};
 use updraft_protocol::outcome::{FailureOutput, InstallOutcome, InstallReport, truncate_message};
+use updraft_protocol::patch::RECOMPRESSING_SCHEMA;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::ControlMessage;
 
@@ -129,6 +130,7 @@ impl Engine {
             agent,
             platform: Some(self.config.platform.clone()),
             revision: self.own_overrides().revision,
+            patch_schema: Some(RECOMPRESSING_SCHEMA),
             closed,
             products,
         }
