@@ -1,15 +1,17 @@
 //! Detects the compression of a tar stream by its first bytes, and decompresses it.
 
 use std::fs::File;
-use std::io::{self, BufReader, Read};
+use std::io::{self, BufRead, BufReader, Read};
 
-use bzip2::bufread::MultiBzDecoder;
-use flate2::bufread::MultiGzDecoder;
+use bzip2::bufread::BzDecoder;
+use flate2::bufread::GzDecoder;
 use liblzma::bufread::XzDecoder;
 use liblzma::stream::{CONCATENATED, Stream};
 
-/// Maximum memory for decoding xz, in bytes. The limit is more than enough for `xz -9` (65 MiB), and bounds what a
-/// header can demand of a small machine.
+use crate::platform::machine;
+
+/// Memory that decoding xz may always take, in bytes: more than enough for `xz -9` (65 MiB). A header may demand more
+/// only if it is free.
 const XZ_MEMORY_BYTES: u64 = 256 * 1024 * 1024;
 
 /// Base-2 logarithm of the largest accepted zstd window: 128 MiB, which `zstd --ultra -22` and `--long` need.
@@ -50,9 +52,10 @@ impl TarCompression {
     pub(super) fn decoder(self, input: BufReader<&File>) -> io::Result<Box<dyn Read + '_>> {
         Ok(match self {
             Self::None => Box::new(input),
-            Self::Gzip => Box::new(MultiGzDecoder::new(input)),
+            Self::Gzip => Box::new(ConcatenatedMembers::new(input, GzDecoder::new, GzDecoder::into_inner)),
             Self::Xz => {
-                let stream = Stream::new_stream_decoder(XZ_MEMORY_BYTES, CONCATENATED).map_err(io::Error::other)?;
+                let memory = machine::free_memory().unwrap_or(0).max(XZ_MEMORY_BYTES);
+                let stream = Stream::new_stream_decoder(memory, CONCATENATED).map_err(io::Error::other)?;
                 Box::new(XzDecoder::new_stream(input, stream))
             }
             Self::Zstd => {
@@ -60,7 +63,41 @@ impl TarCompression {
                 decoder.window_log_max(ZSTD_WINDOW_LOG)?;
                 Box::new(decoder)
             }
-            Self::Bzip2 => Box::new(MultiBzDecoder::new(input)),
+            Self::Bzip2 => Box::new(ConcatenatedMembers::new(input, BzDecoder::new, BzDecoder::into_inner)),
         })
+    }
+}
+
+/// Decodes the members of a gzip or bzip2 file one after another. Skips zeros after a member, with which `tar` and tape
+/// drives fill the last block.
+struct ConcatenatedMembers<R, D> {
+    member: Option<D>,
+    begin: fn(R) -> D,
+    end: fn(D) -> R,
+}
+
+impl<R, D> ConcatenatedMembers<R, D> {
+    fn new(input: R, begin: fn(R) -> D, end: fn(D) -> R) -> Self {
+        Self { member: Some(begin(input)), begin, end }
+    }
+}
+
+impl<R: BufRead, D: Read> Read for ConcatenatedMembers<R, D> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while let Some(mut member) = self.member.take() {
+            let read = member.read(buffer);
+            if !matches!(read, Ok(0)) || buffer.is_empty() {
+                self.member = Some(member);
+                return read;
+            }
+            let mut input = (self.end)(member);
+            while let zeros @ 1.. = input.fill_buf()?.iter().take_while(|byte| **byte == 0).count() {
+                input.consume(zeros);
+            }
+            if !input.fill_buf()?.is_empty() {
+                self.member = Some((self.begin)(input));
+            }
+        }
+        Ok(0)
     }
 }

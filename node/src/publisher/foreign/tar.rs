@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 use std::fs::File;
-use std::io::{self, BufReader};
+use std::io::{self, BufReader, Read as _};
 
 use tar::{Archive, EntryType};
 
@@ -14,6 +14,7 @@ const BLOCK_BYTES: usize = 128 * 1024;
 pub(super) fn read(file: &File, codec: TarCompression, tree: &mut ForeignUnpacker<'_>) -> Result<(), ArchiveError> {
     let input = BufReader::with_capacity(BLOCK_BYTES, file);
     let decoder = codec.decoder(input).map_err(|error| tree.corrupt(error))?;
+    let decoder = without_label(decoder).map_err(|error| tree.corrupt(error))?;
     let left = Cell::new(MAX_INDEX_BYTES);
     let mut archive =
         Archive::new(BoundedReader { inner: BufReader::with_capacity(BLOCK_BYTES, decoder), left: &left });
@@ -26,6 +27,18 @@ pub(super) fn read(file: &File, codec: TarCompression, tree: &mut ForeignUnpacke
     }
     left.set(u64::MAX);
     read_end(&mut archive.into_inner()).map_err(|error| tree.corrupt(error))
+}
+
+/// Skips the volume label at the start of `stream`. GNU tar leaves its size empty, which the crate `tar` refuses.
+fn without_label(mut stream: impl io::Read) -> io::Result<impl io::Read> {
+    const SIZE_FIELD: usize = 124;
+    const TYPE_FIELD: usize = 156;
+    let mut header = Vec::new();
+    stream.by_ref().take(512).read_to_end(&mut header)?;
+    if header.get(TYPE_FIELD) == Some(&b'V') && header[SIZE_FIELD] == 0 {
+        header.clear();
+    }
+    Ok(io::Cursor::new(header).chain(stream))
 }
 
 fn unpack_entry<R: io::Read>(

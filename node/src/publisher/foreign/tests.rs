@@ -155,6 +155,37 @@ fn fifos_are_for_packing_to_leave_out_and_labels_are_no_files() {
 }
 
 #[test]
+fn the_label_of_gnu_tar_is_skipped() {
+    let source = scratch_dir();
+    fs::write(source.path().join("run"), "x").expect("writable");
+    let made = Command::new("tar").args(["-cV", "app 1.0", "-C"]).arg(source.path()).arg("run").output();
+    assert_eq!(tree(TAR, &made.expect("GNU tar").stdout), files(&[("run", b"x")]));
+}
+
+#[test]
+fn compressed_members_may_be_followed_by_zeros_but_by_nothing_else() {
+    let stream = ended(&[(b'0', "run", "", b"x")]);
+    for compression in [TarCompression::Gzip, TarCompression::Bzip2, TarCompression::Xz] {
+        let format = ForeignFormat::Tar(compression);
+        let padded =
+            [packed(compression, &stream[..100]), packed(compression, &stream[100..]), vec![0; 200_000]].concat();
+        assert_eq!(tree(format, &padded), files(&[("run", b"x")]), "{compression:?}");
+        assert!(unpacked(format, &[&padded[..], b"something else"].concat()).is_err(), "{compression:?}");
+    }
+}
+
+#[test]
+fn the_unknown_mode_of_maven_gives_ordinary_files_and_directories() {
+    let mut zip = zip(&[("lib/", b""), ("lib/a", b"x")]);
+    for at in (0..zip.len()).filter(|at| zip[*at..].starts_with(b"PK\x01\x02")).collect::<Vec<_>>() {
+        zip[at + 40..at + 42].fill(0xff);
+    }
+    let scratch = unpacked(ForeignFormat::Zip, &zip).expect("unpacked");
+    let mode = |path| fs::metadata(scratch.path().join("tree").join(path)).expect("there").mode();
+    assert_eq!([mode("lib"), mode("lib/a")], [0o040_755, 0o100_644]);
+}
+
+#[test]
 fn what_leads_out_or_cannot_be_installed_is_refused() {
     for (entries, what) in [
         (&[(b'0', "../evil", "", &b"x"[..])][..], "`..` component"),

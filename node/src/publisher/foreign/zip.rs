@@ -32,8 +32,7 @@ fn unpack_entry<R: Read>(file: &mut ZipFile<'_, R>, tree: &mut ForeignUnpacker<'
     let refused = |what| Err(EntryError::new(&name, EntryProblem::Unsupported(what)).into());
     let kind = match mode & TYPE_MASK {
         0o040_000 => ForeignEntryKind::Directory,
-        0 | 0o100_000 if name.ends_with(b"/") => ForeignEntryKind::Directory,
-        0 | 0o100_000 => ForeignEntryKind::File { size: file.size() },
+        _ if name.ends_with(b"/") => ForeignEntryKind::Directory,
         0o120_000 => {
             // One byte more than is allowed, so that what is too long is refused.
             let (most, mut target) = (MAX_TARGET_BYTES as u64 + 1, Vec::new());
@@ -42,7 +41,7 @@ fn unpack_entry<R: Read>(file: &mut ZipFile<'_, R>, tree: &mut ForeignUnpacker<'
         }
         0o010_000 | 0o140_000 => ForeignEntryKind::Fifo,
         0o020_000 | 0o060_000 => return refused("a device"),
-        _ => return refused("of a type unknown to Unix"),
+        _ => ForeignEntryKind::File { size: file.size() },
     };
     let mut attributes = EntryAttributes::from_mode(mode & 0o7777);
     attributes.modified = time_of(file).unwrap_or(attributes.modified);
@@ -62,7 +61,9 @@ fn name_of<R: Read>(file: &ZipFile<'_, R>) -> Vec<u8> {
 /// Returns the Unix mode of a zip entry, including the setuid, setgid and sticky bits, which the `zip` crate hides.
 fn mode_of<R: Read>(file: &ZipFile<'_, R>) -> u32 {
     let special = if file.system() == System::Dos { 0 } else { (file.external_attributes() >> 16) & 0o7000 };
-    file.unix_mode().unwrap_or(0o644) | special
+    let mode = file.unix_mode().unwrap_or(0o644) | special;
+    // Maven writes -1 for a mode that it does not know. That must not make a setuid program.
+    if mode & TYPE_MASK == TYPE_MASK { 0o644 } else { mode }
 }
 
 /// Returns the modification time of a zip entry, in seconds since 1970. Prefers the UTC time that Info-ZIP adds. The
