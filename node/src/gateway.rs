@@ -90,8 +90,9 @@ static BLOCKING_PERMITS: Semaphore = Semaphore::const_new(MAX_BLOCKING_CALLS as 
 /// connections open for 60 s: if the node closed one first, a request at that moment would get 502.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(75);
 
-/// Time for which a client may read nothing of a response body before its connection is closed.
-const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time for which a client may read nothing of a response body before its connection is closed. A device that
+/// erases flash stops reading for a minute. Stalled connections keep nobody out: they are the first to be evicted.
+const STALL_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Maximum size of a request's headers, in bytes. Bounds memory per connection.
 const MAX_HEADER_BYTES: usize = 16 * 1024;
