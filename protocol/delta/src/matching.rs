@@ -104,6 +104,12 @@ fn mask(bytes: &[u8], image: &ImageMap, mask: &ReferenceMask) -> Vec<u8> {
 /// patch does not depend on the number of threads.
 const SLICE_BYTES: usize = 4 << 20;
 
+/// Whether at most one byte in 16 KiB differs. Correcting these bytes costs about as much as any better match.
+fn is_nearly_same(old: &[u8], new: &[u8]) -> bool {
+    let blocks = old.chunks(4096).zip(new.chunks(4096)).filter(|(old, new)| old != new);
+    blocks.flat_map(|(old, new)| old.iter().zip(new)).filter(|(old, new)| old != new).nth(new.len() >> 14).is_none()
+}
+
 fn compare(old: &[u8], new: &[u8], shift: isize, threads: usize) -> Vec<CopyOp> {
     let suffixes = LazyLock::new(|| SuffixArray::new(old, threads));
     let slices = new.len().div_ceil(SLICE_BYTES).max(1);
@@ -118,9 +124,11 @@ fn compare(old: &[u8], new: &[u8], shift: isize, threads: usize) -> Vec<CopyOp> 
                         break;
                     }
                     let range = new.len() * slice / slices..new.len() * (slice + 1) / slices;
-                    // Most slices of a disk image, for example, are unchanged. They need no index.
+                    // Most slices of a disk image, for example, change little or not at all. They need no index.
                     let mut starts = range.start.checked_add_signed(shift).into_iter().chain([range.start]);
-                    let is_same = |&from: &usize| old.get(from..from + range.len()) == Some(&new[range.clone()]);
+                    let is_same = |&from: &usize| {
+                        old.get(from..from + range.len()).is_some_and(|old| is_nearly_same(old, &new[range.clone()]))
+                    };
                     let copies = if let Some(from) = starts.find(is_same) {
                         vec![scan::ApproximateMatch { to: range.start, from, length: range.len() }]
                     } else {

@@ -175,7 +175,13 @@ impl<'o, 'n> TreeDiff<'o, 'n> {
     ///
     /// [`DeltaError::Read`] if a file cannot be read or is shorter than listed.
     pub fn new(old: SourceTree<'o>, new: SourceTree<'n>) -> Result<Self, DeltaError> {
-        Ok(Self { old, new, changes: FileChanges::find(old, new)? })
+        let changes = FileChanges::find((old.entries, &hashes(old)?), (new.entries, &hashes(new)?));
+        Ok(Self { old, new, changes })
+    }
+
+    /// For a caller that has compared the trees already. Only the files that `changes` names are ever opened.
+    pub fn with_changes(old: SourceTree<'o>, new: SourceTree<'n>, changes: FileChanges) -> Self {
+        Self { old, new, changes }
     }
 
     /// Makes a patch that takes compressed files as plain bytes. Every version of this crate reads its format.
@@ -291,9 +297,12 @@ fn max_new_listing_bytes(old_listing: &[u8]) -> u64 {
     (2 * old_listing.len() as u64 + LISTING_GROWTH_BYTES).min(MAX_LISTING_BYTES)
 }
 
+/// A collision-resistant hash of each file of a tree, by its index among the entries.
+pub type FileHashes = BTreeMap<usize, [u8; 32]>;
+
 /// The differences between two trees, file by file. Files are named by their index among the entries.
 #[derive(Debug)]
-struct FileChanges {
+pub struct FileChanges {
     /// The source of each new file.
     sources: Vec<FileSource>,
     /// The new files whose content is not in the old tree.
@@ -305,14 +314,17 @@ struct FileChanges {
 }
 
 impl FileChanges {
-    fn find(old: SourceTree<'_>, new: SourceTree<'_>) -> io::Result<Self> {
-        let (old_hashes, new_hashes) = (hashes(old)?, hashes(new)?);
+    /// Compares two trees, each given by its entries and the hashes of all its files.
+    pub fn find(
+        (old, old_hashes): (&[TreeEntry], &FileHashes),
+        (new, new_hashes): (&[TreeEntry], &FileHashes),
+    ) -> Self {
         let by_hash: BTreeMap<[u8; 32], usize> = old_hashes.iter().rev().map(|(&index, &hash)| (hash, index)).collect();
         let by_path: BTreeMap<&str, usize> =
-            old_hashes.keys().map(|&index| (old.entries[index].path.as_str(), index)).collect();
+            old_hashes.keys().map(|&index| (old[index].path.as_str(), index)).collect();
         let (mut sources, mut changed) = (Vec::new(), Vec::new());
-        for (&index, hash) in &new_hashes {
-            let same_path = by_path.get(new.entries[index].path.as_str());
+        for (&index, hash) in new_hashes {
+            let same_path = by_path.get(new[index].path.as_str());
             sources.push(match by_hash.get(hash) {
                 Some(_) if same_path.is_some_and(|old| old_hashes[old] == *hash) => FileSource::SamePath,
                 Some(&old) => FileSource::SameAs(old),
@@ -324,13 +336,23 @@ impl FileChanges {
         }
         let kept: BTreeSet<&[u8; 32]> = new_hashes.values().collect();
         let gone = old_hashes.iter().filter(|(_, hash)| !kept.contains(hash)).map(|(&index, _)| index).collect();
-        let bases = bases::choose(old.entries, new.entries, &changed, &gone);
-        Ok(Self { sources, changed, gone, bases })
+        let bases = bases::choose(old, new, &changed, &gone);
+        Self { sources, changed, gone, bases }
+    }
+
+    /// The old files that making or applying a patch may read.
+    pub fn old_files(&self) -> BTreeSet<usize> {
+        self.gone.iter().chain(self.bases.values()).copied().collect()
+    }
+
+    /// The new files that making a patch reads.
+    pub fn new_files(&self) -> BTreeSet<usize> {
+        self.changed.iter().copied().collect()
     }
 }
 
 /// Computes the BLAKE3 hash of each file in `tree`, by entry index.
-fn hashes(tree: SourceTree<'_>) -> io::Result<BTreeMap<usize, [u8; 32]>> {
+fn hashes(tree: SourceTree<'_>) -> io::Result<FileHashes> {
     let mut hashes = BTreeMap::new();
     for (index, entry) in tree.entries.iter().enumerate() {
         let EntryKind::File { length } = entry.kind else { continue };
