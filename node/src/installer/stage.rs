@@ -16,16 +16,11 @@ const RESERVE_BYTES: u64 = 16 * 1024 * 1024;
 const ENTRY_OVERHEAD_BYTES: u64 = 4096;
 
 impl InstallDir {
-    pub(super) fn check_space(&self, release: &Release, temporary_bytes: u64) -> Result<(), InstallError> {
+    fn check_space(&self, release: &Release) -> Result<(), InstallError> {
         let free = file::free_space(&self.root).map_err(InstallError::io("look at", &self.root))?;
         let (path, entries) = (self.root.clone(), release.content.entries);
         let overhead = entries.saturating_mul(ENTRY_OVERHEAD_BYTES);
-        let needed = release
-            .content
-            .length
-            .saturating_add(overhead)
-            .saturating_add(temporary_bytes)
-            .saturating_add(RESERVE_BYTES);
+        let needed = release.content.length.saturating_add(overhead).saturating_add(RESERVE_BYTES);
         match free.inodes {
             Some(available) if available < entries => Err(InstallError::NoInodes { path, available, needed: entries }),
             _ if free.bytes < needed => Err(InstallError::NoSpace { path, available: free.bytes, needed }),
@@ -113,9 +108,9 @@ impl InstallDir {
     /// Makes an empty directory in staging, if there is space for `release`.
     fn make_staging(&self, transaction: &str, release: &Release) -> Result<PathBuf, InstallError> {
         self.discard(transaction)?;
-        if self.check_space(release, 0).is_err() {
+        if self.check_space(release).is_err() {
             self.reclaim_space();
-            self.check_space(release, 0)?;
+            self.check_space(release)?;
         }
         let staging = self.staging(transaction);
         atomic::make_dir(&staging).map_err(InstallError::io("create", &staging))?;

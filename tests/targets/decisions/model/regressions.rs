@@ -184,3 +184,14 @@ fn a_stage_passes_after_a_resume_that_only_forgives_failures() {
     let moment = HistoryStep::Wait { ms: 2 * SECOND_MS };
     check(&[MachineSpec::PLAIN; 4], &[publish, terminate, wait, resume, moment, wait]);
 }
+
+/// The same gate holds back first the removal and then the retry, so only the reason of the report changes.
+#[test]
+fn a_failure_is_shown_again_once_a_waiting_removal_is_called_off() {
+    let lab = MachineSpec { ring: DeploymentRing::Lab, ..MachineSpec::PLAIN };
+    let machines = [lab, MachineSpec { needs_assignment: true, has_windows: true, ..MachineSpec::PLAIN }];
+    let release = ReleaseSpec { health: ReleaseHealth::Bad, is_critical: true, ..ReleaseSpec::PLAIN };
+    let unassign = HistoryStep::Channel(ChannelCommand::Unassign(DeploymentRing::Shop));
+    let [hours, seconds, minutes] = [2 * HOUR_MS, 10 * SECOND_MS, 120 * SECOND_MS].map(|ms| HistoryStep::Wait { ms });
+    check(&machines, &[ASSIGN, hours, HistoryStep::Publish(release), seconds, unassign, minutes, ASSIGN]);
+}

@@ -22,7 +22,7 @@ use updraft_protocol::transfer::ControlMessage;
 use crate::engine::Engine;
 use crate::fleet::machine_status::DOWNLOADING;
 use crate::install::Subscription;
-use crate::install::plan::{GateName, PlanVerdict};
+use crate::install::plan::{GateName, PlanVerdict, REMOVAL_PREFIX};
 use crate::io::token_bucket::{TokenBucket, TokenRate};
 use crate::io::{Effect, EventKind, NodeRecord, Now, StoreEffect, SwarmEffect, WallTimer};
 use crate::transfer::wanted::DownloadStage;
@@ -77,6 +77,8 @@ fn has_changed(old: &NodeStatus, new: &NodeStatus) -> bool {
         (&old.product, &old.channel, &old.gate) == (&new.product, &new.channel, &new.gate)
             && same_opening
             && !is_other_turn
+            // A seed tells a waiting removal from a waiting install by the reason alone.
+            && old.reason.starts_with(REMOVAL_PREFIX) == new.reason.starts_with(REMOVAL_PREFIX)
     };
     (&old.name, &old.labels, old.revision, &old.products, old.closed.len())
         != (&new.name, &new.labels, new.revision, &new.products, new.closed.len())
