@@ -21,6 +21,7 @@ use crate::platform::file;
 
 mod compression;
 mod detect;
+mod sparse;
 mod tar;
 #[cfg(test)]
 mod tests;

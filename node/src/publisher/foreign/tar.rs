@@ -6,6 +6,7 @@ use std::io::{self, BufReader, Read as _};
 
 use tar::{Archive, EntryType};
 
+use super::sparse::SparseRecords;
 use super::{BoundedReader, ForeignEntryKind, ForeignUnpacker, MAX_INDEX_BYTES, TarCompression, invalid_data};
 use crate::archive::{ArchiveError, EntryAttributes, EntryError, EntryProblem};
 
@@ -45,15 +46,14 @@ fn unpack_entry<R: io::Read>(
     entry: &mut tar::Entry<'_, R>,
     tree: &mut ForeignUnpacker<'_>,
 ) -> Result<(), ArchiveError> {
-    let path = entry.path_bytes().into_owned();
+    let mut sparse = SparseRecords::default();
+    for record in entry.pax_extensions().map_err(|error| tree.corrupt(error))?.into_iter().flatten().flatten() {
+        sparse.add(record.key_bytes(), record.value_bytes()).map_err(|error| tree.corrupt(error))?;
+    }
+    let path = sparse.name.take().unwrap_or_else(|| entry.path_bytes().into_owned());
     let link = entry.link_name_bytes().map(std::borrow::Cow::into_owned).unwrap_or_default();
     let refused = |what| Err(EntryError::new(&path, EntryProblem::Unsupported(what)).into());
-    if let Some(records) = entry.pax_extensions().map_err(|error| tree.corrupt(error))?
-        && records.flatten().any(|record| record.key_bytes().starts_with(b"GNU.sparse."))
-    {
-        return refused("a sparse file in the pax format; unpack the archive and publish the directory");
-    }
-    let size = entry.size();
+    let size = sparse.size.unwrap_or(entry.size());
     let kind = match entry.header().entry_type() {
         // Before ustar a directory was a file whose name ends in a slash.
         EntryType::Regular if path.ends_with(b"/") => ForeignEntryKind::Directory,
@@ -78,7 +78,11 @@ fn unpack_entry<R: io::Read>(
     if let Some(modified) = entry.header().mtime().ok().and_then(|seconds| i64::try_from(seconds).ok()) {
         attributes.modified = modified;
     }
-    tree.add_entry(&path, kind, &attributes, entry)
+    if sparse.size.is_none() {
+        return tree.add_entry(&path, kind, &attributes, entry);
+    }
+    let mut content = sparse.reader(entry).map_err(|error| tree.corrupt(error))?;
+    tree.add_entry(&path, kind, &attributes, &mut content)
 }
 
 /// Reads the rest of a tar stream after its first block of zeros, because decoders verify checksums only at the end of

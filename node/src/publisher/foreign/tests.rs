@@ -196,7 +196,7 @@ fn what_leads_out_or_cannot_be_installed_is_refused() {
         (&[(b'1', "x", "later", b""), (b'0', "later", "", b"x")], "not an earlier regular file"),
         (&[(b'1', "x", "y", b"data")], "a link with data"),
         (&[(b'3', "dev/null", "", b"")], "a device"),
-        (&[(b'x', "pax", "", b"21 GNU.sparse.size=9\n"), (b'0', "holes", "", b"x")], "a sparse file in the pax format"),
+        (&[(b'x', "pax", "", b"21 GNU.sparse.size=x\n"), (b'0', "holes", "", b"x")], "the map of a sparse file"),
     ] {
         let refused = unpacked(TAR, &ended(entries)).expect_err("refused").to_string();
         assert!(refused.contains(what), "{refused}");
@@ -233,14 +233,17 @@ fn sparse_files_of_gnu_tar_are_whole() {
         file.write_all_at(b"data!", at).expect("data");
         wanted[usize::try_from(at).expect("small")..][..5].copy_from_slice(b"data!");
     }
-    let mut tar = Command::new("tar");
-    let made = tar.args(["--format=gnu", "-cS", "--hole-detection=raw", "-C"]).arg(source.path()).arg("holes").output();
-    let made = made.expect("GNU tar").stdout;
-    assert!(made.len() < 100_000, "not sparse");
-    assert_eq!(tree(TAR, &made), files(&[("holes", &wanted)]));
-    let scratch = unpacked(TAR, &made).expect("unpacked");
-    let on_disk = fs::metadata(scratch.path().join("tree/holes")).expect("there").blocks() * 512;
-    assert!(on_disk < 1_000_000, "{on_disk} bytes");
+    for (format, version) in [("gnu", "1.0"), ("pax", "0.0"), ("pax", "0.1"), ("pax", "1.0")] {
+        let mut tar = Command::new("tar");
+        tar.args(["--format", format, "--sparse-version", version, "-cS", "--hole-detection=raw", "-C"]);
+        tar.arg(source.path()).arg("holes");
+        let made = tar.output().expect("GNU tar").stdout;
+        assert!(made.len() < 100_000, "not sparse");
+        assert_eq!(tree(TAR, &made), files(&[("holes", &wanted)]));
+        let scratch = unpacked(TAR, &made).expect("unpacked");
+        let on_disk = fs::metadata(scratch.path().join("tree/holes")).expect("there").blocks() * 512;
+        assert!(on_disk < 1_000_000, "{format} {version}: {on_disk} bytes");
+    }
 }
 
 /// A zip with `from` replaced by `to` wherever it occurs, in names too.
