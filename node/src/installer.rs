@@ -170,6 +170,7 @@ impl InstallError {
 pub struct InstallDir {
     root: PathBuf,
     allow_setuid: bool,
+    read_only: bool,
     /// The paths whose content is stored once in `DIR/shared`, and linked from every release.
     shared: Shared,
 }
@@ -177,7 +178,7 @@ pub struct InstallDir {
 impl InstallDir {
     /// Creates a handle for the install directory `root`, which need not exist yet.
     pub fn new(root: &Path) -> Self {
-        Self { root: root.to_owned(), allow_setuid: false, shared: Shared::default() }
+        Self { root: root.to_owned(), allow_setuid: false, read_only: false, shared: Shared::default() }
     }
 
     /// Sets whether installed files may have the setuid and setgid bits and Linux capabilities.

@@ -26,7 +26,8 @@ mod web_seeds;
 pub use updraft_engine as engine;
 
 pub use archive::{
-    ArchiveError, ArtifactFiles, EntryError, EntryProblem, MIN_LEVEL, PackOptions, inspect, make_patch, pack, unpack,
+    ArchiveError, ArtifactIndex, EntryError, EntryProblem, MIN_LEVEL, PackOptions, PatchFile, inspect, make_patch,
+    pack, unpack,
 };
 pub use cli::{description, main};
 pub use common::atomic::steps;

@@ -337,7 +337,7 @@ fn release_template(request: &PublishRequest, file_name: FileName) -> Release {
         artifact: Digest::ZERO,
         length: 1,
         format: ArtifactFormat::File,
-        content: ReleaseContent { sha256: Digest::ZERO, length: 1, entries: 1 },
+        content: ReleaseContent { sha256: Digest::ZERO, length: 1, entries: 1, files_sha256: None },
         manifest: ManifestRef { sha256: Digest::ZERO, length: 1 },
         channels: std::iter::once(&request.channel).chain(&request.also_on).cloned().collect(),
         min_from: request.min_from.clone(),

@@ -176,7 +176,7 @@ impl Store {
 
     /// Returns the directory for temporary files, `artifacts`. Recreates the directory if it was removed while the node
     /// runs.
-    fn temp_parent(&self) -> io::Result<PathBuf> {
+    pub(crate) fn temp_parent(&self) -> io::Result<PathBuf> {
         let artifacts = self.artifacts_path();
         create_private_dirs(&artifacts).map(|()| artifacts)
     }

@@ -162,7 +162,7 @@ pub const MAX_META_RESPONSE_BYTES: u64 = MAX_MANIFEST_BYTES + 1024;
 /// Maximum length of the reason text in a response, in bytes. Bounds what an untrusted peer can make a node show.
 pub const MAX_REASON_BYTES: usize = 512;
 
-/// Maximum number of patches that come with one release. Bounds what a seed downloads for one push.
+/// Maximum number of patches to one release, beside the one back from it. Bounds what a seed downloads for one push.
 pub const MAX_PATCHES: usize = 8;
 
 /// Maximum number of web seeds in a ticket.

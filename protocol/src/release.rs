@@ -85,6 +85,10 @@ pub struct ReleaseContent {
     pub length: u64,
     /// Number of files, directories and links.
     pub entries: u64,
+    /// SHA-256 of the same stream with each file's SHA-256 in place of its data and padding. With it, a node verifies a
+    /// tree without reading the files that a patch left unchanged. `None` for a single file, and from Updraft 0.1.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub files_sha256: Option<Digest>,
 }
 
 /// A reference to the manifest that lists the artifact's pieces.
@@ -363,7 +367,7 @@ mod tests {
             artifact: Digest::of(b"artifact"),
             length: 8,
             format: ArtifactFormat::TarZst,
-            content: ReleaseContent { sha256: Digest::of(b"content"), length: 100, entries: 3 },
+            content: ReleaseContent { sha256: Digest::of(b"content"), length: 100, entries: 3, files_sha256: None },
             manifest: ManifestRef { sha256: Digest::of(b"manifest"), length: 64 },
             channels: ["stable", "beta"].iter().map(|name| name.parse().expect("a channel")).collect(),
             min_from: Some(Version::new(1, 0, 0)),

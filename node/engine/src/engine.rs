@@ -98,6 +98,8 @@ pub struct EngineConfig {
     pub web_seeds: Vec<String>,
     /// Whether this node installs the products that are assigned to it at the seed.
     pub installs_assigned: bool,
+    /// The address of this node's HTTP server, if it has one. Its clients need whole artifacts.
+    pub http: Option<std::net::SocketAddr>,
     /// Settings that can change while the node runs.
     pub settings: LiveSettings,
 }

@@ -29,7 +29,7 @@ impl EntryAttributes {
     }
 
     /// The mode that the file gets when installed, without setuid and setgid.
-    pub(super) fn file_mode(&self) -> u32 {
+    pub(crate) fn file_mode(&self) -> u32 {
         match self.mode & 0o777 {
             // Some programs write archives without any mode.
             0 => 0o644,
@@ -52,7 +52,7 @@ impl EntryAttributes {
     }
 
     /// Whether a file with these attributes runs with extra privileges.
-    pub(super) fn is_privileged(&self) -> bool {
+    pub(crate) fn is_privileged(&self) -> bool {
         self.privileged_bits() != 0 || self.capabilities.is_some()
     }
 }

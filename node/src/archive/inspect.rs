@@ -7,11 +7,14 @@
 use std::io::{self, Read};
 use std::path::Path;
 
+use updraft_protocol::digest::Hasher;
 use updraft_protocol::manifest::ManifestBuilder;
-use updraft_protocol::release::ArtifactFormat;
+use updraft_protocol::release::{ArtifactFormat, Release, ReleaseContent};
 
 use super::attributes::EntryAttributes;
-use super::entry::{RelPath, ValidEntry};
+use super::entry::{EntryObject, RelPath, ValidEntry};
+use super::file_list::FileListHasher;
+use super::files::{for_each_block, read_entries};
 use super::lints::{TreeLints, read_head};
 use super::source::ArtifactFile;
 use super::walk::{EntrySink, walk};
@@ -32,22 +35,45 @@ pub fn inspect(
     let artifact = ArtifactFile::open(path)?;
     let name = path.file_name().ok_or_else(|| ArchiveError::NotAFile(path.into()))?;
     let name = RelPath::parse(name.as_encoded_bytes())?;
-    let (mut manifest, mut lints) = (ManifestBuilder::new(), TreeLints::default());
+    let mut manifest = ManifestBuilder::new();
+    let list = (format == ArtifactFormat::TarZst).then(FileListHasher::new);
+    let mut sink = Inspection { lints: TreeLints::default(), list };
     let mut state = ArchiveProgress { bytes_done: 0, bytes_total: artifact.length() };
-    let content = walk(&artifact, format, &name, None, &mut lints, &mut |bytes| {
+    let content = walk(&artifact, format, &name, None, &mut sink, &mut |bytes| {
         manifest.update(bytes);
         state.bytes_done += bytes.len() as u64;
         progress(&state);
     })?;
     let manifest = manifest.finish()?;
-    let content = content.summary(*manifest.artifact(), manifest.length());
-    Ok(ArtifactInfo { manifest, content, lints })
+    let files_sha256 = sink.list.map(FileListHasher::finish).transpose().map_err(ArchiveError::Output)?;
+    let content = ReleaseContent { files_sha256, ..content.summary(*manifest.artifact(), manifest.length()) };
+    Ok(ArtifactInfo { manifest, content, lints: sink.lints })
 }
 
-/// Lints each entry and discards its data.
-impl EntrySink for TreeLints {
+/// Returns the lint findings about the stored `artifact` of `release`.
+pub(crate) fn lint(artifact: &Path, release: &Release) -> Result<TreeLints, ArchiveError> {
+    let mut sink = Inspection { lints: TreeLints::default(), list: None };
+    read_entries(artifact, release, &mut sink).map(|()| sink.lints)
+}
+
+/// Lints each entry, and adds it to the file list if there is one.
+struct Inspection {
+    lints: TreeLints,
+    list: Option<FileListHasher>,
+}
+
+impl EntrySink for Inspection {
     fn accept(&mut self, entry: ValidEntry, attributes: &EntryAttributes, data: &mut dyn Read) -> io::Result<()> {
-        self.add(&entry, attributes, &read_head(data)?);
-        io::copy(data, &mut io::sink()).map(drop)
+        let head = read_head(data)?;
+        self.lints.add(&entry, attributes, &head);
+        let Some(list) = &mut self.list else { return io::copy(data, &mut io::sink()).map(drop) };
+        list.header(&entry, attributes)?;
+        let EntryObject::File { size } = entry.object else { return Ok(()) };
+        let mut hasher = Hasher::new();
+        for_each_block(&mut head.as_slice().chain(data), size, |block, _| {
+            hasher.update(block);
+            Ok(())
+        })?;
+        list.file(&hasher.finish())
     }
 }

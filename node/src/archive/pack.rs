@@ -14,12 +14,14 @@ use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
+use updraft_protocol::digest::Hasher;
 use updraft_protocol::manifest::ManifestBuilder;
 use updraft_protocol::release::ReleaseContent;
 use zstd::stream::write::Encoder;
 
 use super::attributes::EntryAttributes;
 use super::entry::{EntryObject, ValidEntry};
+use super::file_list::FileListHasher;
 use super::hashing::HashingWriter;
 use super::lints::{HEAD_BYTES, TreeLints};
 use super::scan::{PackPlan, PlannedEntry};
@@ -111,6 +113,9 @@ fn encoder<W: Write>(out: W, level: i32, workers: u32) -> io::Result<Encoder<'st
 /// Writes a `tar.zst` archive in Updraft's canonical (reproducible) encoding.
 pub(super) struct ArchiveWriter<'a, W: Write> {
     tar: TarWriter<BufWriter<HashingWriter<Encoder<'static, ManifestWriter<'a, W>>>>>,
+    list: FileListHasher,
+    /// The digest of the file that is being written.
+    file: Hasher,
     entries: u64,
     pub(super) lints: TreeLints,
 }
@@ -120,11 +125,11 @@ impl<'a, W: Write> ArchiveWriter<'a, W> {
     pub(super) fn new(out: &'a mut W, level: i32, workers: u32) -> Result<Self, ArchiveError> {
         let encoder = encoder(ManifestWriter::new(out), level, workers).map_err(ArchiveError::Output)?;
         let tar = TarWriter::new(BufWriter::with_capacity(BLOCK_BYTES, HashingWriter::new(encoder)));
-        Ok(Self { tar, entries: 0, lints: TreeLints::default() })
+        Ok(Self { tar, list: FileListHasher::new(), file: Hasher::new(), entries: 0, lints: TreeLints::default() })
     }
 
     /// Writes the header of `entry`. For a file, `head` is its first bytes; the caller must then write all of the
-    /// file's data and call [`Self::pad`].
+    /// file's data and call [`Self::end_file`].
     pub(super) fn header(
         &mut self,
         entry: &ValidEntry,
@@ -133,17 +138,22 @@ impl<'a, W: Write> ArchiveWriter<'a, W> {
     ) -> Result<(), ArchiveError> {
         self.entries += 1;
         self.lints.add(entry, attributes, head);
-        self.tar.header(entry, attributes).map_err(ArchiveError::Output)
+        self.list
+            .header(entry, attributes)
+            .and_then(|()| self.tar.header(entry, attributes))
+            .map_err(ArchiveError::Output)
     }
 
     /// Writes content of the file whose header was written last.
     pub(super) fn data(&mut self, bytes: &[u8]) -> Result<(), ArchiveError> {
+        self.file.update(bytes);
         self.tar.data(bytes).map_err(ArchiveError::Output)
     }
 
-    /// Writes the tar padding that follows a file of `size` bytes.
-    pub(super) fn pad(&mut self, size: u64) -> Result<(), ArchiveError> {
-        self.tar.pad(size).map_err(ArchiveError::Output)
+    /// Ends a file of `size` bytes.
+    pub(super) fn end_file(&mut self, size: u64) -> Result<(), ArchiveError> {
+        let sha256 = std::mem::replace(&mut self.file, Hasher::new()).finish();
+        self.list.file(&sha256).and_then(|()| self.tar.pad(size)).map_err(ArchiveError::Output)
     }
 
     pub(super) fn finish(self) -> Result<ArtifactInfo, ArchiveError> {
@@ -152,7 +162,8 @@ impl<'a, W: Write> ArchiveWriter<'a, W> {
         let (sha256, length, encoder) = content.finish();
         let artifact = encoder.finish().map_err(ArchiveError::Output)?;
         artifact.out.flush().map_err(ArchiveError::Output)?;
-        let content = ReleaseContent { sha256, length, entries: self.entries };
+        let files_sha256 = Some(self.list.finish().map_err(ArchiveError::Output)?);
+        let content = ReleaseContent { sha256, length, entries: self.entries, files_sha256 };
         Ok(ArtifactInfo { manifest: artifact.manifest.finish()?, content, lints: self.lints })
     }
 }
@@ -179,7 +190,7 @@ impl<W: Write> TreePacker<'_, W> {
             let attributes = EntryAttributes { capabilities, ..planned.attributes.clone() };
             self.packer.header(&planned.entry, &attributes, &head[..length])?;
             self.data(planned, &file, size)?;
-            self.packer.pad(size)
+            self.packer.end_file(size)
         } else {
             self.packer.header(&planned.entry, &planned.attributes, &[])
         }

@@ -1,8 +1,7 @@
-//! Binary patches between artifacts.
+//! Makes binary patches between artifacts.
 //!
-//! Compressed bytes differ everywhere if one file differs. So a patch is made between the files of two artifacts. To
-//! apply it, the new files are packed again as the publisher packed them, which gives the same artifact. This works for
-//! trees that Updraft packed, and for single files.
+//! Compressed bytes differ everywhere if one file differs. So a patch is made between the files of two artifacts. Only
+//! the files that differ, and those that they resemble, are extracted for it.
 //!
 //! ```text
 //! old artifact ─▶ its files ─┐
@@ -10,31 +9,24 @@
 //!                patch ──────┘
 //! ```
 
-use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom, Write};
-use std::path::Path;
+use std::collections::BTreeSet;
+use std::io::{self, Cursor, Read};
+use std::path::{Path, PathBuf};
 
 use updraft_delta::DeltaError;
 use updraft_delta::tree::{
-    self, CreateLimits, EntryKind, ReadSeek, RecompressingPatch, SourceTree, TemporarySpace, TreeDiff, TreeEntry,
+    self, CreateLimits, EntryKind, FileChanges, FileHashes, RecompressingPatch, TemporarySpace, TreeDiff, TreeEntry,
     TreeSink,
 };
-use updraft_protocol::manifest::Manifest;
-use updraft_protocol::release::{ArtifactFormat, ReleaseContent};
+use updraft_protocol::release::Release;
 
 use super::ArchiveError;
 use super::attributes::EntryAttributes;
-use super::entry::{EntryObject, EntryValidator, RelPath, ValidEntry};
-use super::pack::{ArchiveWriter, ManifestWriter};
+use super::entry::{EntryObject, ValidEntry};
+use super::files::{FileLocation, ReleaseFiles, for_each_block, read_entries};
 use super::record::to_tree_entry;
-use super::source::{ArtifactFile, BLOCK_BYTES, read_some};
-use super::walk::{EntrySink, walk};
-use crate::platform::file::FileExt as _;
+use super::walk::EntrySink;
 use crate::platform::machine;
-
-/// The placeholder path of a single-file artifact in a patch. The file's real name may contain the version, and is not
-/// part of the artifact.
-const SINGLE_FILE: &[u8] = b"file";
 
 /// Maximum size of a program that is checked for unknown tables, in bytes. Patches take larger ones as plain bytes.
 const MAX_PROGRAM_BYTES: u64 = 256 << 20;
@@ -55,63 +47,77 @@ pub enum PatchError {
     /// A patch cannot describe the new release.
     #[error("it has {0}, which patches cannot describe")]
     Unsupported(&'static str),
-    /// The disk has space for the new release, but not for applying the patch.
+    /// The disk lacks the space for the uncompressed data of a patch.
     #[error("{} of temporary disk space are not free", updraft_protocol::units::bytes(*.0))]
     TemporarySpace(u64),
 }
 
-/// The unpacked files of an artifact, concatenated in one temporary file.
-#[derive(Debug)]
-pub struct ArtifactFiles {
-    entries: Vec<TreeEntry>,
-    /// Offset of each entry's data in `content`.
-    starts: Vec<u64>,
-    content: File,
+/// A stored artifact with the hashes of its files, which are extracted when a patch needs them.
+pub struct ArtifactIndex {
+    artifact: PathBuf,
+    release: Release,
+    /// The directory for extracted files.
+    temporary: PathBuf,
+    files: ReleaseFiles,
+    /// BLAKE3, because nothing signed depends on these hashes, and it is the fastest.
+    hashes: FileHashes,
     /// Description of a feature of the artifact that patches cannot represent, if it has one.
     unsupported: Option<&'static str>,
 }
 
-impl ArtifactFiles {
-    /// Unpacks the artifact at `path` into `out`, an empty file. `signed` gives the maximum content size and number of
-    /// entries.
+impl std::fmt::Debug for ArtifactIndex {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ArtifactIndex").field("artifact", &self.artifact).finish_non_exhaustive()
+    }
+}
+
+impl ArtifactIndex {
+    /// Reads the `artifact` of `release` once, and writes nothing. Files are later extracted into the directory
+    /// `temporary`.
     ///
     /// # Errors
     ///
-    /// Fails if the artifact is unreadable, invalid or larger than `signed` declares, or if `out` cannot be
-    /// written.
-    pub fn read(path: &Path, format: ArtifactFormat, signed: &ReleaseContent, out: File) -> Result<Self, ArchiveError> {
-        let artifact = ArtifactFile::open(path)?;
-        let mut unpacked = Self { entries: Vec::new(), starts: Vec::new(), content: out, unsupported: None };
-        let name = RelPath::parse(SINGLE_FILE)?;
-        walk(&artifact, format, &name, Some(signed), &mut unpacked, &mut |_| ())?;
-        Ok(unpacked)
+    /// Fails if the artifact is unreadable, invalid or larger than `release` declares.
+    pub fn read(artifact: &Path, release: &Release, temporary: &Path) -> Result<Self, ArchiveError> {
+        let mut index = Self {
+            artifact: artifact.into(),
+            release: release.clone(),
+            temporary: temporary.into(),
+            files: ReleaseFiles { entries: Vec::new(), locations: Vec::new() },
+            hashes: FileHashes::new(),
+            unsupported: None,
+        };
+        read_entries(artifact, release, &mut index)?;
+        Ok(index)
     }
 
-    /// Paths of the executables that the delta encoder can parse only in part.
+    fn extract(&mut self, files: &BTreeSet<usize>) -> Result<(), PatchError> {
+        if files.iter().all(|&index| self.is_extracted(index)) {
+            return Ok(());
+        }
+        self.files.extract(&self.artifact, &self.release, &self.temporary, &|index| files.contains(&index))
+    }
+
+    pub(super) fn is_extracted(&self, index: usize) -> bool {
+        !matches!(self.files.locations[index], FileLocation::Absent)
+    }
+
+    /// Paths of the extracted executables that the delta encoder can parse only in part.
     pub(crate) fn partly_parsed(&self) -> io::Result<Vec<&str>> {
         let (mut paths, mut bytes) = (Vec::new(), Vec::new());
-        for (entry, start) in self.entries.iter().zip(&self.starts) {
+        for (index, entry) in self.files.entries.iter().enumerate().filter(|(index, _)| self.is_extracted(*index)) {
             let EntryKind::File { length: length @ ..=MAX_PROGRAM_BYTES } = entry.kind else { continue };
             bytes.clear();
-            SectionReader { content: &self.content, start: *start, position: 0 }
-                .take(length)
-                .read_to_end(&mut bytes)?;
+            self.files.open(index)?.take(length).read_to_end(&mut bytes)?;
             if !updraft_delta::is_fully_parsed(&bytes) {
                 paths.push(entry.path.as_str());
             }
         }
         Ok(paths)
     }
-
-    fn with_tree<T>(&self, run: impl FnOnce(SourceTree<'_>) -> T) -> T {
-        let open = |index: usize| -> io::Result<Box<dyn ReadSeek + '_>> {
-            Ok(Box::new(SectionReader { content: &self.content, start: self.starts[index], position: 0 }))
-        };
-        run(SourceTree { entries: &self.entries, open: &open })
-    }
 }
 
-impl EntrySink for ArtifactFiles {
+impl EntrySink for ArtifactIndex {
     fn accept(&mut self, entry: ValidEntry, attributes: &EntryAttributes, data: &mut dyn Read) -> io::Result<()> {
         let is_utf8 = |bytes: &[u8]| str::from_utf8(bytes).is_ok();
         let link: &[u8] = match &entry.object {
@@ -125,75 +131,32 @@ impl EntrySink for ArtifactFiles {
         if attributes.capabilities.is_some() {
             self.unsupported = Some("files with capabilities");
         }
-        let entry = to_tree_entry(&entry, attributes);
-        let start = self.content.stream_position().map_err(ArchiveError::Output)?;
-        if let EntryKind::File { length } = entry.kind {
-            copy(data, length, &mut self.content)?;
+        if let EntryObject::File { size } = entry.object {
+            let mut hasher = blake3::Hasher::new();
+            for_each_block(data, size, |block, _| io::Write::write_all(&mut hasher, block))?;
+            self.hashes.insert(self.files.entries.len(), hasher.finalize().into());
         }
-        self.starts.push(start);
-        self.entries.push(entry);
+        self.files.entries.push(to_tree_entry(&entry, attributes));
+        self.files.locations.push(FileLocation::Absent);
         Ok(())
-    }
-}
-
-/// Copies a file of `length` bytes. Unlike `io::copy`, the error shows whether reading or writing failed.
-fn copy(from: &mut dyn Read, length: u64, to: &mut File) -> io::Result<()> {
-    let mut block = buffer_for(length);
-    loop {
-        match read_some(from, &mut block)? {
-            0 => return Ok(()),
-            read => to.write_all(&block[..read]).map_err(ArchiveError::Output)?,
-        }
-    }
-}
-
-/// Allocates a copy buffer for a file of `length` bytes, no larger than the file, because most files are small.
-fn buffer_for(length: u64) -> Vec<u8> {
-    vec![0; usize::try_from(length).unwrap_or(BLOCK_BYTES).min(BLOCK_BYTES)]
-}
-
-/// Reads one file out of the concatenated content of `ArtifactFiles`. Does not stop at that file's end: the caller
-/// limits the length.
-struct SectionReader<'a> {
-    content: &'a File,
-    start: u64,
-    position: u64,
-}
-
-impl Read for SectionReader<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let read = self.content.read_at(buffer, self.start.saturating_add(self.position))?;
-        self.position += read as u64;
-        Ok(read)
-    }
-}
-
-impl Seek for SectionReader<'_> {
-    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
-        self.position = match to {
-            SeekFrom::Start(position) => position,
-            SeekFrom::Current(offset) => self.position.checked_add_signed(offset).ok_or(io::ErrorKind::InvalidInput)?,
-            SeekFrom::End(_) => return Err(io::ErrorKind::Unsupported.into()),
-        };
-        Ok(self.position)
     }
 }
 
 /// The result of [`make_patch`].
 #[derive(Debug)]
-pub struct MadePatch<'a> {
+pub struct MadePatch {
     pub bytes: Vec<u8>,
     /// The temporary space that applying it needs, if it sees through compressed files.
     pub temporary_bytes: Option<u64>,
-    pub(crate) opaque_files: Vec<OpaqueFile<'a>>,
+    pub(crate) opaque_files: Vec<OpaqueFile>,
     /// The reason why no patch through compressed files could be made.
     pub(crate) recompression_error: Option<DeltaError>,
 }
 
 /// A changed file with compressed data that patches cannot see into.
 #[derive(Debug)]
-pub(crate) struct OpaqueFile<'a> {
-    pub(crate) path: &'a str,
+pub(crate) struct OpaqueFile {
+    pub(crate) path: String,
     pub(crate) length: u64,
     pub(crate) format: &'static str,
 }
@@ -205,22 +168,25 @@ pub(crate) struct OpaqueFile<'a> {
 ///
 /// `PatchError::Unsupported` if `new` has file capabilities or names that are not UTF-8. `PatchError::Delta` if the
 /// files cannot be read, or exceed the free memory or the limits of the format.
-pub fn make_patch<'a>(
-    old: &ArtifactFiles,
-    new: &'a ArtifactFiles,
+pub fn make_patch(
+    old: &mut ArtifactIndex,
+    new: &mut ArtifactIndex,
     max_plain_bytes: u64,
     space: &TemporarySpace<'_>,
-) -> Result<MadePatch<'a>, PatchError> {
+) -> Result<MadePatch, PatchError> {
     if let Some(what) = new.unsupported {
         return Err(PatchError::Unsupported(what));
     }
+    let changes = FileChanges::find((&old.files.entries, &old.hashes), (&new.files.entries, &new.hashes));
+    old.extract(&changes.old_files())?;
+    new.extract(&changes.new_files())?;
     let limits = CreateLimits {
         threads: std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
         memory_bytes: machine::free_memory().unwrap_or(u64::MAX),
     };
-    let (plain, recompressing) = old.with_tree(|old| {
-        new.with_tree(|new| {
-            let diff = TreeDiff::new(old, new)?;
+    let (plain, recompressing) = old.files.with_tree(|old| {
+        new.files.with_tree(|new| {
+            let diff = TreeDiff::with_changes(old, new, changes);
             let plain = diff.create(limits)?;
             let recompressing =
                 (plain.len() as u64 > max_plain_bytes).then(|| diff.create_recompressing(limits, space));
@@ -236,8 +202,8 @@ pub fn make_patch<'a>(
                 (made.bytes, made.temporary_bytes) = (bytes, Some(temporary_bytes));
             }
             for (index, format) in opaque_files {
-                let entry = &new.entries[index];
-                made.opaque_files.push(OpaqueFile { path: &entry.path, length: entry.length(), format });
+                let entry = &new.files.entries[index];
+                made.opaque_files.push(OpaqueFile { path: entry.path.clone(), length: entry.length(), format });
             }
         }
         Some(Err(error)) => made.recompression_error = Some(error),
@@ -246,108 +212,51 @@ pub fn make_patch<'a>(
     Ok(made)
 }
 
-/// Applies `patch` to `old`, writes the resulting artifact to `out`, and returns its manifest. The caller compares that
-/// with the signed manifest.
-///
-/// `level` is the zstd level of the artifact, or `None` for a single file. Fails if the files have more than
-/// `max_bytes` in total.
-pub(crate) fn apply_patch(
-    old: &ArtifactFiles,
-    patch: impl Read + Seek,
-    level: Option<u8>,
-    max_bytes: u64,
+/// Applies a patch that [`make_patch`] has made, and fails unless the result has the entries and files of `new`.
+pub(crate) fn verify_patch(
+    old: &ArtifactIndex,
+    new: &ArtifactIndex,
+    patch: &[u8],
     space: &TemporarySpace<'_>,
-    out: &mut impl Write,
-) -> Result<Manifest, PatchError> {
-    let output = match level {
-        Some(level) => {
-            let packer = ArchiveWriter::new(out, level.into(), 1)?;
-            PatchOutput::Tree { packer, validator: EntryValidator::new() }
-        }
-        None => PatchOutput::File(ManifestWriter::new(out)),
-    };
-    let mut new = PatchedArtifact { old, output, size: 0, left: 0, bytes_left: max_bytes };
-    old.with_tree(|old| tree::apply(old, patch, &mut new, space))?;
-    match new.output {
-        PatchOutput::Tree { packer, .. } => Ok(packer.finish()?.manifest),
-        PatchOutput::File(mut file) => {
-            file.flush().map_err(ArchiveError::Output)?;
-            Ok(file.manifest.finish().map_err(ArchiveError::from)?)
-        }
-    }
-}
-
-/// Validates an entry of a patch by the rules for archive entries, and converts it to an archive entry.
-pub(super) fn validate_entry(
-    validator: &mut EntryValidator,
-    entry: &TreeEntry,
-) -> Result<(ValidEntry, EntryAttributes), ArchiveError> {
-    let object = match &entry.kind {
-        EntryKind::File { length } => EntryObject::File { size: *length },
-        EntryKind::Directory => EntryObject::Directory,
-        EntryKind::Symlink { target } => EntryObject::Symlink { target: target.as_bytes().into() },
-        EntryKind::HardLink { target } => EntryObject::HardLink { target: RelPath::parse(target.as_bytes())? },
-    };
-    let valid = validator.validate(RelPath::parse(entry.path.as_bytes())?, object)?;
-    Ok((valid, EntryAttributes { mode: entry.mode, modified: entry.modified, capabilities: None }))
-}
-
-/// Packs the entries that a patch produces into the new artifact.
-struct PatchedArtifact<'a, W: Write> {
-    old: &'a ArtifactFiles,
-    output: PatchOutput<'a, W>,
-    /// Size of the file that is being written, in bytes. `left` counts those still to come.
-    size: u64,
-    left: u64,
-    /// Number of bytes that all further files together may still have.
-    bytes_left: u64,
-}
-
-#[expect(clippy::large_enum_variant, reason = "there is one at a time")]
-enum PatchOutput<'a, W: Write> {
-    Tree { packer: ArchiveWriter<'a, W>, validator: EntryValidator },
-    File(ManifestWriter<'a, W>),
-}
-
-impl<W: Write> PatchedArtifact<'_, W> {
-    fn header(&mut self, entry: &TreeEntry) -> Result<(), ArchiveError> {
-        let PatchOutput::Tree { packer, validator } = &mut self.output else { return Ok(()) };
-        let (valid, attributes) = validate_entry(validator, entry)?;
-        packer.header(&valid, &attributes, &[])
-    }
-
-    fn copy(&mut self, index: usize) -> io::Result<()> {
-        let mut block = buffer_for(self.left);
-        let mut at = self.old.starts[index];
-        while self.left > 0 {
-            let limit = self.left.min(block.len() as u64);
-            let part = &mut block[..usize::try_from(limit).map_err(io::Error::other)?];
-            self.old.content.read_exact_at(part, at)?;
-            at += limit;
-            self.write(part)?;
-        }
+) -> Result<(), PatchError> {
+    let mut made = HashingSink { old: &old.hashes, entries: Vec::new(), hashes: FileHashes::new(), file: None };
+    old.files.with_tree(|old| tree::apply(old, Cursor::new(patch), &mut made, space))?;
+    made.end_file();
+    if made.entries == new.files.entries && made.hashes == new.hashes {
         Ok(())
+    } else {
+        Err(DeltaError::HashMismatch.into())
     }
 }
 
-impl<W: Write> TreeSink for PatchedArtifact<'_, W> {
+/// Collects the entries that a patch makes, and the hashes of their files.
+struct HashingSink<'a> {
+    old: &'a FileHashes,
+    entries: Vec<TreeEntry>,
+    hashes: FileHashes,
+    /// The hash of the last entry, if the patch makes its content.
+    file: Option<blake3::Hasher>,
+}
+
+impl HashingSink<'_> {
+    fn end_file(&mut self) {
+        if let Some(hasher) = self.file.take() {
+            self.hashes.insert(self.entries.len() - 1, hasher.finalize().into());
+        }
+    }
+}
+
+impl TreeSink for HashingSink<'_> {
     fn entry(&mut self, entry: &TreeEntry, same_as: Option<usize>) -> io::Result<()> {
-        self.size = entry.length();
-        self.left = self.size;
-        let bytes_left = self.bytes_left.checked_sub(self.size);
-        self.bytes_left = bytes_left.ok_or_else(|| io::Error::other("the patch makes more than was signed"))?;
-        self.header(entry)?;
-        same_as.map_or(Ok(()), |index| self.copy(index))
+        self.end_file();
+        self.hashes.extend(same_as.and_then(|index| Some((self.entries.len(), *self.old.get(&index)?))));
+        self.file = (same_as.is_none() && matches!(entry.kind, EntryKind::File { .. })).then(blake3::Hasher::new);
+        self.entries.push(entry.clone());
+        Ok(())
     }
 
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.left = self.left.saturating_sub(bytes.len() as u64);
-        match &mut self.output {
-            PatchOutput::File(file) => file.write_all(bytes),
-            PatchOutput::Tree { packer, .. } => {
-                packer.data(bytes)?;
-                if self.left == 0 { Ok(packer.pad(self.size)?) } else { Ok(()) }
-            }
-        }
+        self.file.as_mut().ok_or(io::ErrorKind::InvalidData)?.update(bytes);
+        Ok(())
     }
 }

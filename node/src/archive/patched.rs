@@ -1,104 +1,113 @@
-//! Builds the directory tree of a release from the installed tree of an older release and a patch. Only changed files
-//! are written.
+//! Turns the files of an older release and a chain of patches into the tree or the artifact of a release.
 //!
-//! The new tree is then packed again, because other nodes may need the artifact.
-//!
-//! Files that stayed the same are copied by the system. If the file system can do that (XFS, Btrfs), both copies share
-//! their blocks until one is changed, which takes neither time nor space.
+//! A file that stayed the same is not read back. It becomes a hard link if the installed tree allows that, and
+//! otherwise a reflink or a copy.
 
 use std::fs::File;
-use std::io::{self, Read, Seek, Write};
-use std::path::Path;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
 
-use updraft_delta::tree::{self, EntryKind, ReadSeek, SourceTree, TemporarySpace, TreeEntry, TreeSink};
+use updraft_delta::tree::{EntryKind, TreeEntry, TreeSink};
 use updraft_protocol::manifest::Manifest;
-use updraft_protocol::release::ReleaseContent;
 
 use super::ArchiveError;
 use super::attributes::EntryAttributes;
-use super::entry::{EntryObject, EntryValidator, RelPath};
-use super::pack::ArchiveWriter;
-use super::patch::{PatchError, validate_entry};
-use super::record::EntryList;
-use super::source::{BLOCK_BYTES, read_some};
+use super::entry::{EntryObject, EntryValidator, RelPath, ValidEntry};
+use super::files::{FileLocation, ReleaseFiles, for_each_block};
+use super::pack::{ArchiveWriter, ManifestWriter};
+use super::patch::PatchError;
+use super::source::decode_error;
 use super::staging::{StagingWriter, UnpackedTree, append};
-use super::unpack::require_equal;
+use super::unpack::require_content;
 use super::walk::EntrySink as _;
+use crate::engine::io::PatchStep;
 
-/// The installed tree to which a patch is applied. The methods fail for a file that has changed since it was installed.
-pub(crate) trait BaseTree {
-    fn open(&self, path: &str) -> io::Result<File>;
-
-    /// Copies the tree's file at `path` into the empty file `to`.
-    fn copy(&self, path: &str, to: &mut File) -> io::Result<()>;
+/// A downloaded patch.
+#[derive(Debug)]
+pub struct PatchFile<'a> {
+    pub step: &'a PatchStep,
+    pub path: PathBuf,
 }
 
-/// Applies `patch` to `old` within `space`, and writes the new tree into `staging`, an empty directory. `record` lists the entries of
-/// the old release's artifact. Fails if the new tree exceeds or differs from `expected`, the signed size and digest.
-/// `should_continue` is polled regularly.
+/// Applies the `patches` to `old` one after the other, with temporary files in the directory `temporary`.
+pub(crate) fn apply_chain(
+    old: ReleaseFiles,
+    patches: &[PatchFile<'_>],
+    temporary: &Path,
+    should_continue: &dyn Fn() -> bool,
+) -> Result<ReleaseFiles, PatchError> {
+    patches.iter().try_fold(old, |files, patch| files.patched(patch, temporary, should_continue))
+}
+
+/// Applies `patch` to `old`, and writes the new tree into `staging`, an empty directory. Fails if the new tree exceeds
+/// or differs from the signed release. `should_continue` is polled regularly.
 pub(crate) fn unpack_patched(
-    old: &dyn BaseTree,
-    record: EntryList,
-    (patch, space): (impl Read + Seek, &TemporarySpace<'_>),
-    expected: &ReleaseContent,
+    old: &ReleaseFiles,
+    patch: &PatchFile<'_>,
     staging: &Path,
     allow_setuid: bool,
-    should_continue: &mut dyn FnMut() -> bool,
+    should_continue: &dyn Fn() -> bool,
 ) -> Result<UnpackedTree, PatchError> {
-    let entries = record.0;
-    let open = |index: usize| -> io::Result<Box<dyn ReadSeek + '_>> { Ok(Box::new(old.open(&entries[index].path)?)) };
-    let mut new = PatchedTree {
-        old,
-        entries: &entries,
-        staging: StagingWriter::open(staging, allow_setuid, should_continue)?,
-        validator: EntryValidator::new(),
-        writing: None,
-        entries_left: expected.entries,
-        bytes_left: expected.length,
-    };
-    tree::apply(SourceTree { entries: &entries, open: &open }, patch, &mut new, space)?;
-    let unpacked = new.staging.finish()?;
+    let poll = &mut || should_continue();
+    let writer = StagingWriter::open(staging, allow_setuid, poll)?;
+    let mut new = PatchedTree { old, staging: writer, validator: EntryValidator::new(), writing: None };
+    old.apply(patch, staging.parent().unwrap_or(staging), should_continue, &mut new)?;
+    let signed = &patch.step.to.content;
+    let unpacked = new.staging.finish(signed)?;
     // A stolen publisher key can sign a patch that produces other files.
-    require_equal("content's sha256", &expected.sha256, &unpacked.content.sha256)?;
+    require_content(signed, unpacked.sha256)?;
     Ok(unpacked)
 }
 
-/// Rebuilds the original artifact from an installed tree, writes it to `out`, and returns its manifest. `record` lists
-/// the artifact's entries.
-pub(crate) fn repack(
-    tree: &dyn BaseTree,
-    record: EntryList,
-    level: u8,
-    out: &mut impl Write,
-) -> Result<Manifest, PatchError> {
-    let mut packer = ArchiveWriter::new(out, level.into(), 1)?;
-    let (mut validator, mut block) = (EntryValidator::new(), vec![0; BLOCK_BYTES]);
-    for entry in record.0 {
-        let (valid, attributes) = validate_entry(&mut validator, &entry)?;
-        packer.header(&valid, &attributes, &[])?;
-        let EntryKind::File { length } = entry.kind else { continue };
-        let failed = |cause| ArchiveError::io("read", &entry.path, cause);
-        let mut file = tree.open(&entry.path).map_err(failed)?;
-        loop {
-            match read_some(&mut file, &mut block).map_err(failed)? {
-                0 => break,
-                read => packer.data(&block[..read])?,
-            }
+/// Packs `files` as the publisher did, writes the artifact to `out`, and returns its manifest. The caller compares that
+/// with the signed manifest. `level` is the zstd level of the artifact, or `None` for a single file.
+pub(crate) fn repack(files: &ReleaseFiles, level: Option<u8>, out: &mut impl Write) -> Result<Manifest, ArchiveError> {
+    let copy = |index: usize, write: &mut dyn FnMut(&[u8]) -> Result<(), ArchiveError>| {
+        let entry = &files.entries[index];
+        let copied = files
+            .open(index)
+            .and_then(|mut file| for_each_block(&mut file, entry.length(), |block, _| Ok(write(block)?)));
+        copied.map_err(|error| decode_error(Path::new(&entry.path), error))
+    };
+    let Some(level) = level else {
+        let mut file = ManifestWriter::new(out);
+        for index in 0..files.entries.len() {
+            copy(index, &mut |block| file.write_all(block).map_err(ArchiveError::Output))?;
         }
-        packer.pad(length)?;
+        return Ok(file.manifest.finish()?);
+    };
+    let (mut packer, mut validator) = (ArchiveWriter::new(out, level.into(), 1)?, EntryValidator::new());
+    for (index, entry) in files.entries.iter().enumerate() {
+        let (valid, attributes) = validate_entry(&mut validator, entry)?;
+        packer.header(&valid, &attributes, &[])?;
+        if let EntryKind::File { length } = entry.kind {
+            copy(index, &mut |block| packer.data(block))?;
+            packer.end_file(length)?;
+        }
     }
     Ok(packer.finish()?.manifest)
 }
 
+/// Validates an entry of a patch by the rules for archive entries, and converts it to an archive entry.
+fn validate_entry(
+    validator: &mut EntryValidator,
+    entry: &TreeEntry,
+) -> Result<(ValidEntry, EntryAttributes), ArchiveError> {
+    let object = match &entry.kind {
+        EntryKind::File { length } => EntryObject::File { size: *length },
+        EntryKind::Directory => EntryObject::Directory,
+        EntryKind::Symlink { target } => EntryObject::Symlink { target: target.as_bytes().into() },
+        EntryKind::HardLink { target } => EntryObject::HardLink { target: RelPath::parse(target.as_bytes())? },
+    };
+    let valid = validator.validate(RelPath::parse(entry.path.as_bytes())?, object)?;
+    Ok((valid, EntryAttributes { mode: entry.mode, modified: entry.modified, capabilities: None }))
+}
+
 struct PatchedTree<'a> {
-    old: &'a dyn BaseTree,
-    entries: &'a [TreeEntry],
+    old: &'a ReleaseFiles,
     staging: StagingWriter<'a>,
     validator: EntryValidator,
     writing: Option<PartialFile>,
-    /// Number of entries that may still be written. `bytes_left` is the same limit for the bytes of their files.
-    entries_left: u64,
-    bytes_left: u64,
 }
 
 /// A new file whose content is still being written.
@@ -111,30 +120,38 @@ struct PartialFile {
 
 impl TreeSink for PatchedTree<'_> {
     fn entry(&mut self, entry: &TreeEntry, same_as: Option<usize>) -> io::Result<()> {
-        let too_much = || io::Error::other("the patch makes more than was signed");
-        self.entries_left = self.entries_left.checked_sub(1).ok_or_else(too_much)?;
         let (valid, attributes) = validate_entry(&mut self.validator, entry)?;
         let EntryObject::File { size } = valid.object else {
             return self.staging.accept(valid, &attributes, &mut io::empty());
         };
-        self.bytes_left = self.bytes_left.checked_sub(size).ok_or_else(too_much)?;
-        let mut file = self.staging.create(&valid, &attributes)?;
-        if let Some(index) = same_as {
-            let old = &self.entries[index];
-            if old.kind != (EntryKind::File { length: size }) {
-                return Err(io::Error::other("the patch reuses an old file of another size"));
+        match same_as.map(|index| (index, &self.old.locations[index])) {
+            Some((_, FileLocation::Installed(tree, path))) => {
+                self.staging.begin(&valid, &attributes)?;
+                if let Some(sha256) = tree.link(path, &attributes, self.staging.root(), &valid.path)? {
+                    return self.staging.trust(&valid.path, sha256);
+                }
+                let mut file = self.staging.create_file(&valid.path, &attributes)?;
+                let sha256 = tree.copy(path, &mut file)?;
+                self.staging.complete(&valid.path, &attributes, &file)?;
+                self.staging.trust(&valid.path, sha256)
             }
-            self.old.copy(&old.path, &mut file)?;
+            Some((index, _)) => {
+                self.staging.accept(valid, &attributes, &mut io::Read::take(self.old.open(index)?, size))
+            }
+            None => {
+                self.staging.begin(&valid, &attributes)?;
+                let file = self.staging.create_file(&valid.path, &attributes)?;
+                self.writing = Some(PartialFile { file, path: valid.path, attributes, left: size });
+                self.end_file()
+            }
         }
-        let left = if same_as.is_some() { 0 } else { size };
-        self.writing = Some(PartialFile { file, path: valid.path, attributes, left });
-        self.end_file()
     }
 
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.staging.check_cancelled()?;
         let writing = self.writing.as_mut().ok_or(io::ErrorKind::InvalidData)?;
         writing.left = writing.left.saturating_sub(bytes.len() as u64);
-        append(&mut writing.file, bytes, writing.left == 0)?;
+        append(&writing.file, bytes, writing.left == 0)?;
         self.end_file()
     }
 }

@@ -8,6 +8,7 @@ use std::fs::File;
 use std::io::{self, Read, Seek as _, Write as _};
 use std::path::{Path, PathBuf};
 
+use updraft_protocol::digest::Digest;
 use updraft_protocol::release::ReleaseContent;
 
 use super::ArchiveError;
@@ -17,6 +18,7 @@ use super::entry::{EntryError, EntryObject, EntryProblem, RelPath, ValidEntry};
 use super::read_back::{FileDigests, read_back};
 use super::record::EntryList;
 use super::source::{BLOCK_BYTES, decode_error, read_some};
+use super::tarball::ZEROS;
 use super::walk::EntrySink;
 use super::windows::WindowsValidator;
 use crate::common::atomic::steps::{DiskStep, emit_step};
@@ -59,6 +61,8 @@ pub(crate) struct StagingWriter<'a> {
     unprivileged: DroppedPrivileges,
     block: Vec<u8>,
     written: Vec<(ValidEntry, EntryAttributes)>,
+    /// The files whose digests are known, so that they are not read back.
+    trusted: FileDigests,
     windows: WindowsValidator,
     should_continue: &'a mut dyn FnMut() -> bool,
 }
@@ -69,15 +73,16 @@ pub struct UnpackedTree {
     /// Files that were installed without their published setuid, setgid or capabilities.
     pub(crate) unprivileged: DroppedPrivileges,
     pub(crate) record: EntryList,
-    /// Digest, length and entry count of the tree, as read back from disk.
-    pub(super) content: ReleaseContent,
+    /// The digest of the tree as read back from disk: of its file list if that is signed, and otherwise of its content.
+    pub(super) sha256: Digest,
     pub(crate) files: FileDigests,
 }
 
 /// Appends `bytes` to `file`. If all are zeros they become a hole, so that a sparse file stays sparse. The last bytes
 /// of the file (`is_end`) are always written, because they give the file its length.
-pub(super) fn append(file: &mut File, bytes: &[u8], is_end: bool) -> io::Result<()> {
-    if is_end || bytes.iter().any(|byte| *byte != 0) {
+pub(crate) fn append(mut file: &File, bytes: &[u8], is_end: bool) -> io::Result<()> {
+    // Slices are compared many times faster than single bytes.
+    if is_end || bytes.chunks(ZEROS.len()).any(|part| *part != ZEROS[..part.len()]) {
         return file.write_all(bytes);
     }
     file.seek_relative(i64::try_from(bytes.len()).map_err(io::Error::other)?)
@@ -104,20 +109,22 @@ impl<'a> StagingWriter<'a> {
             unprivileged: DroppedPrivileges::default(),
             block: vec![0; BLOCK_BYTES],
             written: Vec::new(),
+            trusted: FileDigests::new(),
             windows: WindowsValidator::default(),
             should_continue,
         })
     }
 
-    /// Completes the tree, syncs it to stable storage, and reads it back. The caller compares the returned content with
-    /// the signed metadata.
-    pub(super) fn finish(mut self) -> Result<UnpackedTree, ArchiveError> {
+    /// Completes the tree, syncs it to stable storage, and reads it back. The caller compares the returned digest with
+    /// the `signed` one.
+    pub(super) fn finish(mut self, signed: &ReleaseContent) -> Result<UnpackedTree, ArchiveError> {
         self.complete_directories()?;
         sync_tree(&self.root, self.written.len() as u64)
             .map_err(|error| ArchiveError::io("write to stable storage", &self.path, error))?;
         emit_step(|| DiskStep::SyncTree(self.path.clone()));
-        let (content, files) = read_back(&self.root, &self.path, &self.written, self.should_continue)?;
-        Ok(UnpackedTree { unprivileged: self.unprivileged, record: EntryList::of(&self.written), content, files })
+        let trusted = signed.files_sha256.map(|_| &self.trusted);
+        let (sha256, files) = read_back(&self.root, &self.path, &self.written, trusted, self.should_continue)?;
+        Ok(UnpackedTree { unprivileged: self.unprivileged, record: EntryList::of(&self.written), sha256, files })
     }
 
     /// Gives all directories their modes and times. No entry can be written afterwards.
@@ -143,7 +150,7 @@ impl<'a> StagingWriter<'a> {
 
     /// Creates the file at `path`, and fills it with `size` bytes from `data`.
     fn file(&mut self, path: &RelPath, attributes: &EntryAttributes, size: u64, data: &mut dyn Read) -> io::Result<()> {
-        let mut file = self.create_file(path, attributes)?;
+        let file = self.create_file(path, attributes)?;
         let mut left = size;
         loop {
             self.check_cancelled()?;
@@ -152,23 +159,28 @@ impl<'a> StagingWriter<'a> {
                 break;
             }
             left = left.saturating_sub(read as u64);
-            append(&mut file, &self.block[..read], left == 0).map_err(|error| self.error("write", path, error))?;
+            append(&file, &self.block[..read], left == 0).map_err(|error| self.error("write", path, error))?;
             emit_step(|| DiskStep::Append { path: self.full_path(path.as_bytes()), bytes: &self.block[..read] });
         }
         Ok(self.complete(path, attributes, &file)?)
     }
 
-    /// Creates the empty file for an entry. The caller then writes the data and calls [`Self::complete`].
-    pub(super) fn create(&mut self, entry: &ValidEntry, attributes: &EntryAttributes) -> Result<File, ArchiveError> {
-        self.begin(entry, attributes)?;
-        self.create_file(&entry.path, attributes)
+    pub(super) fn root(&self) -> &Dir {
+        &self.root
     }
 
-    fn check_cancelled(&mut self) -> Result<(), ArchiveError> {
+    /// Records that the complete file at `path` has the digest `sha256`.
+    pub(super) fn trust(&mut self, path: &RelPath, sha256: Digest) -> io::Result<()> {
+        self.trusted.insert(path.as_bytes().into(), (sha256, self.root.stat(path.as_bytes())?));
+        Ok(())
+    }
+
+    pub(super) fn check_cancelled(&mut self) -> Result<(), ArchiveError> {
         if (self.should_continue)() { Ok(()) } else { Err(ArchiveError::Cancelled) }
     }
 
-    fn begin(&mut self, entry: &ValidEntry, attributes: &EntryAttributes) -> Result<(), ArchiveError> {
+    /// Announces an entry. The caller then creates it.
+    pub(super) fn begin(&mut self, entry: &ValidEntry, attributes: &EntryAttributes) -> Result<(), ArchiveError> {
         self.check_cancelled()?;
         if !ALLOWS_ALL_NAMES {
             self.windows.check(entry)?;
@@ -177,7 +189,8 @@ impl<'a> StagingWriter<'a> {
         Ok(())
     }
 
-    fn create_file(&mut self, path: &RelPath, attributes: &EntryAttributes) -> Result<File, ArchiveError> {
+    /// Creates an empty file. The caller then writes the data and calls [`Self::complete`].
+    pub(super) fn create_file(&mut self, path: &RelPath, attributes: &EntryAttributes) -> Result<File, ArchiveError> {
         let created = self.root.create(path.as_bytes(), attributes.file_mode());
         let file = created.map_err(|error| self.error("create", path, error))?;
         emit_step(|| DiskStep::CreateFile(self.full_path(path.as_bytes())));

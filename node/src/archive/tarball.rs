@@ -21,7 +21,7 @@ const CAPABILITIES: &str = "SCHILY.xattr.security.capability";
 
 const LONG_NAME: &[u8] = b"././@LongLink";
 
-const ZEROS: [u8; 1024] = [0; 1024];
+pub(super) const ZEROS: [u8; 1024] = [0; 1024];
 
 /// Reads and validates the entries of a canonical tar stream. [`Read`] yields the data of the current entry.
 #[derive(Debug)]

@@ -197,7 +197,7 @@ fn expected(packed: &ArtifactInfo) -> Release {
 
 /// Signed metadata that declares the artifact truly, and allows any content.
 fn anything(artifact: &[u8]) -> Release {
-    let content = ReleaseContent { sha256: Digest::ZERO, length: u64::MAX, entries: u64::MAX };
+    let content = ReleaseContent { sha256: Digest::ZERO, length: u64::MAX, entries: u64::MAX, files_sha256: None };
     Release { content, ..signed(ArtifactFormat::TarZst, artifact) }
 }
 
@@ -215,7 +215,7 @@ fn signed(format: ArtifactFormat, artifact: &[u8]) -> Release {
         artifact: Digest::of(artifact),
         length: artifact.len() as u64,
         format,
-        content: ReleaseContent { sha256: Digest::ZERO, length: 256 << 20, entries: 10_000 },
+        content: ReleaseContent { sha256: Digest::ZERO, length: 256 << 20, entries: 10_000, files_sha256: None },
         manifest: ManifestRef { sha256: Digest::ZERO, length: 1 },
         channels: std::collections::BTreeSet::new(),
         min_from: None,

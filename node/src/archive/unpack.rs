@@ -8,11 +8,13 @@
 use std::fmt::Display;
 use std::path::Path;
 
-use updraft_protocol::release::Release;
+use updraft_protocol::digest::Digest;
+use updraft_protocol::release::{Release, ReleaseContent};
 
 use super::ArchiveError;
 use super::entry::RelPath;
 use super::hashing::BackgroundHasher;
+use super::inspect::inspect;
 use super::source::ArtifactFile;
 use super::staging::{StagingWriter, UnpackedTree};
 use super::walk::walk;
@@ -39,9 +41,17 @@ pub fn unpack(
     require_equal("artifact's length", &release.length, &source.length())?;
     let tree = StagingWriter::open(staging, allow_setuid, should_continue)?;
     match unpack_from(&source, release, tree) {
-        Ok(unpacked) if unpacked.content == release.content => Ok(unpacked),
-        // The written bytes were correct, so another process changed the tree.
-        Ok(_) => Err(ArchiveError::Altered(staging.into())),
+        Ok(unpacked) if require_content(&release.content, unpacked.sha256).is_ok() => Ok(unpacked),
+        // The written bytes were correct, so another process changed the tree, or the signed file list is not that of
+        // the artifact.
+        Ok(unpacked) => {
+            let found = inspect(artifact, release.format, &mut |_| ())?.content;
+            let signed = release.content.files_sha256;
+            if signed.is_some() && signed != found.files_sha256 {
+                require_content(&release.content, unpacked.sha256)?;
+            }
+            Err(ArchiveError::Altered(staging.into()))
+        }
         Err(ArchiveError::Cancelled) => Err(ArchiveError::Cancelled),
         // If the file changed during the read, report that: the artifact itself may be valid.
         Err(error) => source.require_unchanged().and(Err(error)),
@@ -63,14 +73,18 @@ fn unpack_from(
     require_equal("content's length", &signed.length, &found.length)?;
     require_equal("content's sha256", &signed.sha256, &found.sha256)?;
     require_equal("number of entries", &signed.entries, &found.entries)?;
-    tree.finish()
+    tree.finish(signed)
 }
 
-pub(super) fn require_equal<T: PartialEq + Display>(
-    what: &'static str,
-    expected: &T,
-    found: &T,
-) -> Result<(), ArchiveError> {
+/// Compares the digest of a tree that was read back with the `signed` one.
+pub(super) fn require_content(signed: &ReleaseContent, found: Digest) -> Result<(), ArchiveError> {
+    match &signed.files_sha256 {
+        Some(list) => require_equal("file list's sha256", list, &found),
+        None => require_equal("content's sha256", &signed.sha256, &found),
+    }
+}
+
+fn require_equal<T: PartialEq + Display>(what: &'static str, expected: &T, found: &T) -> Result<(), ArchiveError> {
     if expected == found {
         return Ok(());
     }

@@ -36,7 +36,7 @@ pub(super) struct MeasuredContent {
 impl MeasuredContent {
     pub(super) fn summary(self, artifact: Digest, length: u64) -> ReleaseContent {
         let (sha256, length) = self.stream.unwrap_or((artifact, length));
-        ReleaseContent { sha256, length, entries: self.entries }
+        ReleaseContent { sha256, length, entries: self.entries, files_sha256: None }
     }
 }
 
@@ -50,13 +50,36 @@ pub(super) fn walk(
     sink: &mut dyn EntrySink,
     observe: &mut dyn FnMut(&[u8]),
 ) -> Result<MeasuredContent, ArchiveError> {
+    walk_with(artifact, format, file_name, signed, sink, observe, Some(BackgroundHasher::new()))
+}
+
+/// Like [`walk`], for a caller that needs no digest. Hashing takes longer than decompressing.
+pub(super) fn walk_entries(
+    artifact: &ArtifactFile,
+    format: ArtifactFormat,
+    file_name: &RelPath,
+    signed: Option<&ReleaseContent>,
+    sink: &mut dyn EntrySink,
+) -> Result<(), ArchiveError> {
+    walk_with(artifact, format, file_name, signed, sink, &mut |_| (), None).map(drop)
+}
+
+fn walk_with(
+    artifact: &ArtifactFile,
+    format: ArtifactFormat,
+    file_name: &RelPath,
+    signed: Option<&ReleaseContent>,
+    sink: &mut dyn EntrySink,
+    observe: &mut dyn FnMut(&[u8]),
+    hasher: Option<BackgroundHasher>,
+) -> Result<MeasuredContent, ArchiveError> {
     let source = ObservedReader::new(&artifact.file, |bytes: &[u8]| {
         observe(bytes);
         Ok(())
     });
     let content = match format {
         ArtifactFormat::File => single_file(artifact, source, file_name, signed, sink)?,
-        ArtifactFormat::TarZst => tree(artifact, source, signed, sink)?,
+        ArtifactFormat::TarZst => tree(artifact, source, signed, sink, hasher)?,
     };
     artifact.require_unchanged()?;
     Ok(content)
@@ -86,18 +109,21 @@ fn tree(
     source: impl Read,
     signed: Option<&ReleaseContent>,
     sink: &mut dyn EntrySink,
+    mut hasher: Option<BackgroundHasher>,
 ) -> Result<MeasuredContent, ArchiveError> {
     let failed = |error| decode_error(artifact.path(), error);
     let input = BufReader::with_capacity(BLOCK_BYTES, source);
     let mut decoder = Decoder::with_buffer(input).map_err(failed)?.single_frame();
     decoder.window_log_max(WINDOW_LOG).map_err(failed)?;
-    let (mut hasher, mut length) = (BackgroundHasher::new(), 0);
+    let mut length = 0;
     let content = ObservedReader::new(&mut decoder, |bytes: &[u8]| {
         length += bytes.len() as u64;
         if let Some(signed) = signed.filter(|signed| length > signed.length) {
             return Err(ArchiveError::ContentTooLong { declared: signed.length, entry: None }.into());
         }
-        hasher.update(bytes);
+        if let Some(hasher) = &mut hasher {
+            hasher.update(bytes);
+        }
         Ok(())
     });
     let mut tar = TarReader::new(BufReader::with_capacity(BLOCK_BYTES, content));
@@ -114,7 +140,7 @@ fn tree(
         })?;
     }
     let entries = tar.entries();
-    let stream = Some((hasher.finish(), length));
+    let stream = hasher.map(|hasher| (hasher.finish(), length));
     if !decoder.finish().fill_buf().map_err(failed)?.is_empty() {
         let detail = "it goes on after its end".to_owned();
         return Err(ArchiveError::Corrupt { path: artifact.path().into(), detail });

@@ -24,6 +24,8 @@ pub struct SubscriptionConfig {
     /// Settings for activating a release and checking its health.
     pub settings: ActivationSettings,
     pub shared: Shared,
+    /// Whether programs never write to the files of a release, so that unchanged files may be hard links.
+    pub read_only: bool,
     /// Whether the node's HTTP server offers the files of the installed release.
     pub serve: bool,
     /// The platforms for which the node stores builds, if it mirrors the product.
@@ -84,6 +86,8 @@ pub(super) struct SubscriptionTable {
     #[serde(default)]
     shared: Vec<SharedPath>,
     #[serde(default)]
+    read_only: bool,
+    #[serde(default)]
     serve: bool,
     #[serde(default)]
     platforms: MirrorPlatforms,
@@ -119,8 +123,8 @@ impl TryFrom<SubscriptionTable> for SubscriptionConfig {
             ));
         }
         let shared = Shared::new(table.shared)?;
-        let SubscriptionTable { product, channel, directory, serve, platforms, .. } = table;
-        Ok(Self { product, channel, directory, settings, shared, serve, platforms })
+        let SubscriptionTable { product, channel, directory, read_only, serve, platforms, .. } = table;
+        Ok(Self { product, channel, directory, settings, shared, read_only, serve, platforms })
     }
 }
 
@@ -133,6 +137,9 @@ impl Serialize for SubscriptionConfig {
         table.insert("directory".to_owned(), json!(directory));
         if !self.shared.is_empty() {
             table.insert("shared".to_owned(), json!(self.shared.iter().map(ToString::to_string).collect::<Vec<_>>()));
+        }
+        if self.read_only {
+            table.insert("read_only".to_owned(), json!(true));
         }
         if self.serve {
             table.insert("serve".to_owned(), json!(true));
@@ -148,7 +155,16 @@ impl SubscriptionConfig {
     /// Creates a subscription that stores a product and serves it to peers, without installing it.
     pub fn mirror(product: Product, channel: Channel) -> Self {
         let (settings, shared) = (ActivationSettings::default(), Shared::default());
-        Self { product, channel, directory: None, settings, shared, serve: false, platforms: MirrorPlatforms::Own }
+        Self {
+            product,
+            channel,
+            directory: None,
+            settings,
+            shared,
+            read_only: false,
+            serve: false,
+            platforms: MirrorPlatforms::Own,
+        }
     }
 
     /// Parses `PRODUCT[:CHANNEL]=DIR`. A relative directory is resolved against the working directory.

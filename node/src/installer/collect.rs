@@ -166,7 +166,7 @@ impl InstallDir {
             }
             Ok(())
         };
-        keep().map_err(InstallError::io("keep the files of a program in", &path))?;
+        self.keeping_stamps(keep).map_err(InstallError::io("keep the files of a program in", &path))?;
         Self::remove_tree(&path)
     }
 

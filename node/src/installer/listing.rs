@@ -331,21 +331,39 @@ impl TreeListing {
         ListingLookup::Other
     }
 
-    /// Opens a file of the release in `tree`. Fails if the file is not listed, or has changed since it was unpacked.
-    pub(super) fn open(&self, tree: &Dir, path: &str) -> io::Result<(File, StatAtHashing)> {
-        let Some(ListedObject::File { sha256, stamp, .. }) = self.0.get(&key(path.as_bytes())).map(|entry| &entry.what)
-        else {
-            return Err(changed_error(path));
-        };
+    /// Opens a file of the release in `tree`, and returns it with its digest and status. Fails if the file is not
+    /// listed, or has changed since it was unpacked.
+    pub(super) fn open(&mut self, tree: &Dir, path: &str) -> io::Result<(File, Digest, FileStat)> {
+        let listed = self.0.get_mut(&key(path.as_bytes())).map(|entry| &mut entry.what);
+        let Some(ListedObject::File { sha256, stamp, .. }) = listed else { return Err(changed_error(path)) };
         let mut file = tree.read(path.as_bytes())?;
-        let now = StatAtHashing::of(&FileStat::of(&file)?);
-        if now != *stamp {
+        let stat = FileStat::of(&file)?;
+        if StatAtHashing::of(&stat) != *stamp {
             if digest(&mut file)? != *sha256 {
                 return Err(changed_error(path));
             }
             file.rewind()?;
+            *stamp = StatAtHashing::of(&stat);
         }
-        Ok((file, now))
+        Ok((file, *sha256, stat))
+    }
+
+    /// The path and status of each file in `tree` whose size and times are as listed.
+    pub(super) fn untouched_files(&self, tree: &Dir) -> Vec<(Vec<u8>, FileStat)> {
+        let untouched = |(name, entry): (&String, &ListingEntry)| {
+            let ListedObject::File { stamp, .. } = entry.what else { return None };
+            let path = path_of(name);
+            let stat = tree.stat(&path).ok()?;
+            (StatAtHashing::of(&stat) == stamp).then_some((path, stat))
+        };
+        self.0.iter().filter_map(untouched).collect()
+    }
+
+    /// Records that the file at `path` has its listed content at the size and times `now`.
+    pub(super) fn set_stamp(&mut self, path: &[u8], now: StatAtHashing) {
+        if let Some(ListedObject::File { stamp, .. }) = self.0.get_mut(&key(path)).map(|entry| &mut entry.what) {
+            *stamp = now;
+        }
     }
 
     /// Marks the missing and changed entries in `diff` as intended changes, so that a repair never restores them. Used

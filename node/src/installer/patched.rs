@@ -1,43 +1,83 @@
-//! Installs a release from the one that is installed and a patch. Packs an installed release again.
+//! Installs a release from the one that is installed and a chain of patches.
 
 use std::cell::RefCell;
 use std::fs::{self, File};
-use std::io::{self, BufReader};
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::PathBuf;
+use std::rc::Rc;
 
-use updraft_delta::tree::TemporarySpace;
-use updraft_protocol::manifest::Manifest;
-use updraft_protocol::release::Release;
+use updraft_protocol::digest::{Digest, Hasher};
 
 use super::listing::{StatAtHashing, TreeListing, changed_error};
 use super::{InstallDir, InstallError};
-use crate::archive::{self, ArchiveError, BaseTree, EntryList, PatchError};
+use crate::archive::{
+    self, BaseTree, EntryAttributes, EntryList, PatchFile, RelPath, ReleaseFiles, append, for_each_block,
+};
 use crate::common::atomic;
 use crate::engine::install::release_dir;
-use crate::engine::io::PatchStep;
 use crate::platform::dir::Dir;
-use crate::platform::file::FileStat;
+use crate::platform::file::{self, FileStat};
 
-/// The installed release's directory, as the base that a patch is applied to. Reading a file that was changed since the
-/// install fails.
+/// Minimum size, in bytes, of a file that is linked although the new release gives it another modification time. The
+/// link keeps the old time. Smaller files are copied, because tools such as Python compare the times of source files.
+const MIN_RETIMED_LINK_BYTES: u64 = 1 << 20;
+
+/// An installed release's directory, as the base that a patch is applied to.
 struct PatchBaseTree {
     tree: Dir,
-    listing: TreeListing,
+    listing: RefCell<TreeListing>,
+    may_link: bool,
 }
 
 impl BaseTree for PatchBaseTree {
     fn open(&self, path: &str) -> io::Result<File> {
-        Ok(self.listing.open(&self.tree, path)?.0)
+        Ok(self.listing.borrow_mut().open(&self.tree, path)?.0)
     }
 
-    fn copy(&self, path: &str, to: &mut File) -> io::Result<()> {
-        let (mut file, stamp) = self.listing.open(&self.tree, path)?;
-        io::copy(&mut file, to)?;
-        if StatAtHashing::of(&FileStat::of(&file)?) == stamp { Ok(()) } else { Err(changed_error(path)) }
+    fn copy(&self, path: &str, to: &mut File) -> io::Result<Digest> {
+        let (mut file, sha256, stat) = self.listing.borrow_mut().open(&self.tree, path)?;
+        if !file::reflink(&file, to) {
+            // A copy reads the data anyway, so damage by the disk does not reach the new release.
+            let mut hasher = Hasher::new();
+            for_each_block(&mut file, stat.size, |block, is_end| {
+                hasher.update(block);
+                append(to, block, is_end)
+            })?;
+            if hasher.finish() != sha256 {
+                return Err(changed_error(path));
+            }
+        }
+        if FileStat::of(&file)? == stat { Ok(sha256) } else { Err(changed_error(path)) }
+    }
+
+    fn link(&self, path: &str, attributes: &EntryAttributes, to: &Dir, new: &RelPath) -> io::Result<Option<Digest>> {
+        if !self.may_link || attributes.is_privileged() {
+            return Ok(None);
+        }
+        let (_, sha256, stat) = self.listing.borrow_mut().open(&self.tree, path)?;
+        let has_time = stat.modified_seconds() == attributes.modified || stat.size >= MIN_RETIMED_LINK_BYTES;
+        if stat.mode != attributes.file_mode()
+            || !has_time
+            || !self.tree.hard_link(path.as_bytes(), to, new.as_bytes())?
+        {
+            return Ok(None);
+        }
+        let linked = to.stat(new.as_bytes())?;
+        if (linked.id, linked.size, linked.modified_ns) != (stat.id, stat.size, stat.modified_ns) {
+            return Err(changed_error(path));
+        }
+        self.listing.borrow_mut().set_stamp(path.as_bytes(), StatAtHashing::of(&linked));
+        Ok(Some(sha256))
     }
 }
 
 impl InstallDir {
+    /// Sets whether programs never write to the files of a release, so that releases may share files as hard links.
+    #[must_use]
+    pub(crate) fn with_read_only(self, read_only: bool) -> Self {
+        Self { read_only, ..self }
+    }
+
     fn record_path(&self, name: &str) -> PathBuf {
         self.root.join("listings").join(format!("{name}.record"))
     }
@@ -52,65 +92,67 @@ impl InstallDir {
         }
     }
 
-    /// Stages a release like [`Self::stage`], but builds it from the current release and the file `patch` instead of a
-    /// full artifact.
+    /// Stages a release like [`Self::stage`], but builds it from the current release: with the patches `before`, in
+    /// their order, and then with `last`.
     ///
     /// # Errors
     ///
-    /// As [`Self::stage`], and `InstallError::Patch` if the patch is invalid, or a file that it needs is missing or
-    /// was changed.
+    /// As [`Self::stage`], and `InstallError::Patch` if a patch is invalid, or a file that it needs is missing or was
+    /// changed.
     pub fn stage_patched(
         &self,
         transaction: &str,
-        step: &PatchStep,
-        patch: &Path,
-        release_dir: &str,
-        keep_going: &mut dyn FnMut() -> bool,
+        before: &[PatchFile<'_>],
+        last: &PatchFile<'_>,
+        keep_going: &dyn Fn() -> bool,
     ) -> Result<Option<String>, InstallError> {
-        let PatchStep { from, to, .. } = step;
-        self.stage_with(transaction, to, release_dir, |staging| {
-            let (old, record, name) =
-                self.patch_base(from).map_err(InstallError::io("use the release in", &self.root))?;
-            let patch = File::open(patch).map(BufReader::new).map_err(InstallError::io("open", patch))?;
-            let keep_going = RefCell::new(keep_going);
-            let should_continue = || (*keep_going.borrow_mut())();
-            let space = match step.patch.temporary_bytes {
-                // The artifact may still fit, so this is a failure of the patch.
-                Some(bytes) if self.check_space(to, bytes).is_err() => {
-                    return Err(InstallError::Patch { name, error: PatchError::TemporarySpace(bytes) });
-                }
-                Some(bytes) => {
-                    let directory = staging.parent().unwrap_or(staging);
-                    let file = tempfile::tempfile_in(directory).map_err(InstallError::io("write to", directory))?;
-                    TemporarySpace::new(file, bytes, &should_continue)
-                }
-                None => TemporarySpace::none(),
-            };
-            let (patch, poll) = ((patch, &space), &mut &should_continue);
-            let unpacked = archive::unpack_patched(&old, record, patch, &to.content, staging, self.allow_setuid, poll);
-            unpacked.map_err(|error| InstallError::Patch { name, error })
+        let (from, to) = (release_dir(&before.first().unwrap_or(last).step.from), &last.step.to);
+        self.stage_with(transaction, to, &release_dir(to), |staging| {
+            let current = self.current().filter(|name| *name == from).ok_or(io::ErrorKind::NotFound.into());
+            let old = current.and_then(|name| self.files(&name));
+            let old = old.map_err(InstallError::io("use the release in", &self.root))?;
+            let unpacked = self.keeping_stamps(|| {
+                let old = archive::apply_chain(old, before, &self.root.join("staging"), keep_going)?;
+                archive::unpack_patched(&old, last, staging, self.allow_setuid, keep_going)
+            });
+            unpacked.map_err(|error| InstallError::Patch { name: from.clone(), error })
         })
     }
 
-    /// Packs the installed release `name` into `out` in the same way as its artifact was packed, at the zstd `level`.
-    /// Fails if a file was changed.
-    pub(crate) fn pack(&self, name: &str, level: u8, out: &mut impl io::Write) -> Result<Manifest, PatchError> {
-        let failed = |cause| ArchiveError::Io { action: "pack", path: self.releases().join(name), cause };
-        let (tree, record) = self.open_tree(name).map_err(failed)?;
-        archive::repack(&tree, record, level, out)
-    }
-
-    /// Opens `release` as the base of a patch, and returns its directory, its artifact's entry list and its directory
-    /// name. Fails unless it is the current release and its listing and entry list can be read.
-    fn patch_base(&self, release: &Release) -> io::Result<(PatchBaseTree, EntryList, String)> {
-        let name = self.current().filter(|name| *name == release_dir(release)).ok_or(io::ErrorKind::NotFound)?;
-        let (tree, record) = self.open_tree(&name)?;
-        Ok((tree, record, name))
-    }
-
-    fn open_tree(&self, name: &str) -> io::Result<(PatchBaseTree, EntryList)> {
+    /// The files of the installed release `name`. Reading a file that was changed since the install fails.
+    pub(crate) fn files(&self, name: &str) -> io::Result<ReleaseFiles> {
         let record = serde_json::from_slice(&fs::read(self.record_path(name))?)?;
-        let listing = self.listing(name).ok_or(io::ErrorKind::NotFound)?;
-        Ok((PatchBaseTree { tree: Dir::open(&self.releases().join(name))?, listing }, record))
+        let listing = RefCell::new(self.listing(name).ok_or(io::ErrorKind::NotFound)?);
+        let tree = PatchBaseTree { tree: Dir::open(&self.releases().join(name))?, listing, may_link: self.read_only };
+        Ok(ReleaseFiles::installed(&(Rc::new(tree) as Rc<dyn BaseTree>), record))
+    }
+
+    /// Runs `change`, which adds or removes hard links to files of installed releases. That changes the ctime of these
+    /// files, so the next inspection would read them all. Records the new ctime of each file that was untouched before.
+    pub(super) fn keeping_stamps<T>(&self, change: impl FnOnce() -> T) -> T {
+        let names = if self.read_only { self.release_names().unwrap_or_default() } else { Vec::new() };
+        let open = |name: String| {
+            let (listing, tree) = (self.listing(&name)?, Dir::open(&self.releases().join(&name)).ok()?);
+            Some((listing.untouched_files(&tree), listing, tree, name))
+        };
+        let releases: Vec<_> = names.into_iter().filter_map(open).collect();
+        let result = change();
+        for (untouched, mut listing, tree, name) in releases {
+            let mut is_changed = false;
+            for (path, before) in untouched {
+                let Ok(now) = tree.stat(&path) else { continue };
+                let is_relinked = (before.has_hard_links || now.has_hard_links)
+                    && now != before
+                    && now == FileStat { changed_ns: now.changed_ns, has_hard_links: now.has_hard_links, ..before };
+                if is_relinked {
+                    listing.set_stamp(&path, StatAtHashing::of(&now));
+                    is_changed = true;
+                }
+            }
+            if is_changed && let Err(error) = self.write_listing(&name, &listing) {
+                tracing::debug!(%error, "a listing cannot be written");
+            }
+        }
+        result
     }
 }

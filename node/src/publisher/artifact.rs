@@ -187,8 +187,8 @@ impl PreviousRelease {
         let stored = store
             .get(&release.artifact)
             .filter(|stored| stored.is_complete() && release.format != ArtifactFormat::File)?;
-        let packed = archive::inspect(stored.path(), release.format, &mut |_| ()).ok()?;
-        Some(Self { version: release.id.version.clone(), survey: packed.lints })
+        let survey = archive::lint(stored.path(), release).ok()?;
+        Some(Self { version: release.id.version.clone(), survey })
     }
 }
 

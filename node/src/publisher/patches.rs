@@ -1,9 +1,9 @@
-//! Makes binary patches from earlier releases to one that is about to be signed.
+//! Makes binary patches from earlier releases to one that is about to be signed, and one back.
 //!
-//! Each patch is applied at once as a test. A patch is published only if it reproduces the artifact exactly and is much
+//! Each patch is applied at once as a test. A patch is published only if it reproduces the files exactly and is much
 //! smaller than the artifact.
 
-use std::io::{self, Cursor, Write as _};
+use std::io::Write as _;
 use std::sync::Arc;
 
 use semver::Version;
@@ -11,11 +11,11 @@ use updraft_delta::tree::TemporarySpace;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::{Manifest, ManifestBuilder};
 use updraft_protocol::patch::{Patch, RecompressionSupport};
-use updraft_protocol::release::{ManifestRef, Release};
+use updraft_protocol::release::{ArtifactFormat, ManifestRef, Release};
 use updraft_protocol::units::bytes;
 
 use super::{PreparedRelease, PublishError};
-use crate::archive::{ArchiveError, ArtifactFiles, MadePatch, PatchError, apply_patch, make_patch};
+use crate::archive::{ArchiveError, ArtifactIndex, DEFAULT_LEVEL, MadePatch, PatchError, make_patch, verify_patch};
 use crate::engine::publish::pushed::PreparedPatch;
 use crate::store::Store;
 
@@ -42,8 +42,6 @@ enum PatchFailure {
     Patch(#[from] PatchError),
     #[error(transparent)]
     Publish(#[from] PublishError),
-    #[error("this machine packs the release to other bytes than before")]
-    NotReproducible,
 }
 
 impl From<ArchiveError> for PatchFailure {
@@ -92,66 +90,123 @@ impl PreparedRelease {
         store: &Store,
         begin: &mut dyn FnMut(&Version),
     ) -> Result<(), PatchFailure> {
-        let new = read_contents(&self.release, store)?;
-        let (is_tree, file_name) = (self.level.is_some(), self.release.file_name.as_str());
-        let name = |path| if is_tree { path } else { file_name };
+        let mut new = read_index(&self.release, store)?;
+        let bases: Vec<_> = bases.iter().filter(|base| base.artifact != self.release.artifact).collect();
+        // An old seed refuses a patch to a listed release, and no machine rolls back across an irreversible one.
+        let is_reversible =
+            !recompression.is_absent() && self.release.irreversible_since.as_ref() != Some(&self.release.id.version);
+        let rollback_target = bases.iter().map(|base| &base.id.version).max().filter(|_| is_reversible);
+        for base in &bases {
+            begin(&base.id.version);
+            let mut old = read_index(base, store)?;
+            let made = make_within_space(&mut old, &mut new, &self.release, recompression, store)?;
+            self.warn_about(&made, &base.id.version, recompression);
+            if made.bytes.len() as u64 > max_useful_bytes(&self.release) {
+                continue;
+            }
+            self.patches.push(prepare((base, &old), (&self.release, &new), self.level, &made, store)?);
+            if rollback_target == Some(&base.id.version) {
+                // The level of a release is not signed. A wrong one only keeps machines from packing its artifact.
+                let level = self.level.or(DEFAULT_LEVEL.try_into().ok());
+                let level = level.filter(|_| base.format == ArtifactFormat::TarZst);
+                let reverse = make_within_space(&mut new, &mut old, base, recompression, store).and_then(|made| {
+                    let is_useful = made.bytes.len() as u64 <= max_useful_bytes(base);
+                    is_useful.then(|| prepare((&self.release, &new), (base, &old), level, &made, store)).transpose()
+                });
+                match reverse {
+                    Ok(patch) => self.patches.extend(patch),
+                    Err(error) => {
+                        self.warnings.push(format!("no patch for a rollback to {}: {error}", base.id.version));
+                    }
+                }
+            }
+        }
         for path in new.partly_parsed().map_err(PublishError::Temporary)? {
-            let name = name(path);
+            let name = self.name_of(path);
             self.warnings.push(format!(
                 "{name} is a program of Go, and was understood only in part: its patches work, and are larger than they could be; please report its version of Go"
             ));
         }
-        let max_useful_bytes = (self.release.length * MAX_PERCENT / 100).min(self.release.length - MIN_SAVED_BYTES);
-        // Two releases have only one patch between them. It is for all machines, as long as it is of any use.
-        let max_plain_bytes = match recompression {
-            RecompressionSupport::Fleet => NEGLIGIBLE_PATCH_BYTES.min(max_useful_bytes),
-            RecompressionSupport::Seed => max_useful_bytes,
-            RecompressionSupport::Absent => u64::MAX,
-        };
-        for base in bases.iter().filter(|base| base.artifact != self.release.artifact) {
-            begin(&base.id.version);
-            let old = read_contents(base, store)?;
-            let max_temporary_bytes = store.available_bytes().map_err(PublishError::from)? / 2;
-            let made = make_patch(&old, &new, max_plain_bytes, &temporary_space(store, max_temporary_bytes)?)?;
-            let (from, length) = (&base.id.version, made.bytes.len() as u64);
-            if let Some(error) = &made.recompression_error {
-                self.warnings.push(format!("the patch from {from} does not see into compressed files: {error}"));
-            }
-            for file in made.opaque_files.iter().filter(|file| is_main_cause(file.length, length)) {
-                let (name, format) = (name(file.path), file.format);
-                let warning = format!(
-                    "{name} is compressed with {format}, so a small change makes a large patch; compress it with gzip or plain `xz`, or not at all"
-                );
-                if !self.warnings.contains(&warning) {
-                    self.warnings.push(warning);
-                }
-            }
-            if length > max_useful_bytes {
-                let (length, whole) = (bytes(length), bytes(self.release.length));
-                let advice = match recompression {
-                    RecompressionSupport::Absent => "; update Updraft at the seed if compressed files are the cause",
-                    RecompressionSupport::Seed | RecompressionSupport::Fleet => "",
-                };
-                self.warnings
-                    .push(format!("no patch from {from}: {length} instead of {whole} would save too little{advice}"));
-                continue;
-            }
-            let MadePatch { bytes: made, temporary_bytes, .. } = made;
-            let space = temporary_space(store, temporary_bytes.unwrap_or(0))?;
-            let max_bytes = self.release.content.length;
-            let manifest = apply_patch(&old, Cursor::new(&made), self.level, max_bytes, &space, &mut io::sink())?;
-            if manifest != *self.manifest {
-                return Err(PatchFailure::NotReproducible);
-            }
-            let manifest = store_patch(&made, store)?;
-            let (product, from, to) = (self.release.id.product.clone(), base.artifact, self.release.artifact);
-            let (sha256, length, level) = (*manifest.artifact(), manifest.length(), self.level);
-            let patch =
-                Patch { product, from, to, sha256, length, manifest: manifest_ref(&manifest), level, temporary_bytes };
-            self.patches.push(PreparedPatch { patch, manifest: Arc::new(manifest), from: base.id.version.clone() });
-        }
         Ok(())
     }
+
+    /// The name that the publisher knows the file at `path` of a patch by.
+    fn name_of<'a>(&'a self, path: &'a str) -> &'a str {
+        if self.level.is_some() { path } else { self.release.file_name.as_str() }
+    }
+
+    /// Tells the publisher why the patch from the version `from` is large, if it is.
+    fn warn_about(&mut self, made: &MadePatch, from: &Version, recompression: RecompressionSupport) {
+        let length = made.bytes.len() as u64;
+        if let Some(error) = &made.recompression_error {
+            self.warnings.push(format!("the patch from {from} does not see into compressed files: {error}"));
+        }
+        for file in made.opaque_files.iter().filter(|file| is_main_cause(file.length, length)) {
+            let (name, format) = (self.name_of(&file.path), file.format);
+            let warning = format!(
+                "{name} is compressed with {format}, so a small change makes a large patch; compress it with gzip or plain `xz`, or not at all"
+            );
+            if !self.warnings.contains(&warning) {
+                self.warnings.push(warning);
+            }
+        }
+        if length > max_useful_bytes(&self.release) {
+            let (length, whole) = (bytes(length), bytes(self.release.length));
+            let advice = if recompression.is_absent() {
+                "; update Updraft at the seed if compressed files are the cause"
+            } else {
+                ""
+            };
+            self.warnings
+                .push(format!("no patch from {from}: {length} instead of {whole} would save too little{advice}"));
+        }
+    }
+}
+
+/// The largest patch to `release` that is worth publishing, in bytes.
+fn max_useful_bytes(release: &Release) -> u64 {
+    (release.length * MAX_PERCENT / 100).min(release.length.saturating_sub(MIN_SAVED_BYTES))
+}
+
+/// Makes the patch to the release `to` that its machines can apply, in at most half of the store's free space.
+fn make_within_space(
+    old: &mut ArtifactIndex,
+    new: &mut ArtifactIndex,
+    to: &Release,
+    recompression: RecompressionSupport,
+    store: &Store,
+) -> Result<MadePatch, PatchFailure> {
+    // Two releases have only one patch between them. It is for all machines, as long as it is of any use.
+    let max_plain_bytes = match recompression {
+        RecompressionSupport::Fleet => NEGLIGIBLE_PATCH_BYTES.min(max_useful_bytes(to)),
+        RecompressionSupport::Seed => max_useful_bytes(to),
+        RecompressionSupport::Absent => u64::MAX,
+    };
+    let max_temporary_bytes = store.available_bytes().map_err(PublishError::from)? / 2;
+    Ok(make_patch(old, new, max_plain_bytes, &temporary_space(store, max_temporary_bytes)?)?)
+}
+
+/// Verifies a patch, stores it, and describes it for signing. `level` is the zstd level of the artifact that it makes.
+fn prepare(
+    (from, old): (&Release, &ArtifactIndex),
+    (to, new): (&Release, &ArtifactIndex),
+    level: Option<u8>,
+    made: &MadePatch,
+    store: &Store,
+) -> Result<PreparedPatch, PatchFailure> {
+    verify_patch(old, new, &made.bytes, &temporary_space(store, made.temporary_bytes.unwrap_or(0))?)?;
+    let manifest = store_patch(&made.bytes, store)?;
+    let patch = Patch {
+        product: to.id.product.clone(),
+        from: from.artifact,
+        to: to.artifact,
+        sha256: *manifest.artifact(),
+        length: manifest.length(),
+        manifest: manifest_ref(&manifest),
+        level,
+        temporary_bytes: made.temporary_bytes,
+    };
+    Ok(PreparedPatch { patch, manifest: Arc::new(manifest), from: from.id.version.clone() })
 }
 
 /// Whether a changed file whose compressed data is sent as it is explains much of a large patch.
@@ -164,11 +219,9 @@ fn temporary_space(store: &Store, max_bytes: u64) -> Result<TemporarySpace<'stat
     Ok(TemporarySpace::new(file, max_bytes, &|| true))
 }
 
-/// Reads the files of a release from its artifact in the store.
-fn read_contents(release: &Release, store: &Store) -> Result<ArtifactFiles, PatchFailure> {
-    let content = store.temp_file().map_err(PublishError::Temporary)?.into_file();
+fn read_index(release: &Release, store: &Store) -> Result<ArtifactIndex, PatchFailure> {
     let stored = store.get(&release.artifact).ok_or(ArchiveError::NotAFile(release.path.clone().into()))?;
-    Ok(ArtifactFiles::read(stored.path(), release.format, &release.content, content)?)
+    Ok(ArtifactIndex::read(stored.path(), release, &store.temp_parent().map_err(PublishError::Temporary)?)?)
 }
 
 fn store_patch(bytes: &[u8], store: &Store) -> Result<Manifest, PublishError> {

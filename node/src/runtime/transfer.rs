@@ -3,6 +3,6 @@
 pub(super) mod artifact_keys;
 pub(super) mod blocks;
 pub(super) mod delivery;
-pub(super) mod patches;
+pub(crate) mod patches;
 pub(super) mod traffic;
 pub(super) mod web_seeds;

@@ -71,6 +71,7 @@ pub fn config(me: PeerId, repository: &TestRepository, is_seed: bool) -> EngineC
         adopt_wait_ms: 0,
         web_seeds: Vec::new(),
         installs_assigned: false,
+        http: None,
         settings: LiveSettings::default(),
     }
 }

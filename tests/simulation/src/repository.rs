@@ -133,7 +133,8 @@ pub fn release_of(
 /// On invalid names, and without bytes.
 pub fn release(product: &str, version: &str, bytes: &[u8]) -> (Release, Arc<Manifest>) {
     let manifest = manifest_of(bytes);
-    let content = ReleaseContent { sha256: *manifest.artifact(), length: manifest.length(), entries: 1 };
+    let content =
+        ReleaseContent { sha256: *manifest.artifact(), length: manifest.length(), entries: 1, files_sha256: None };
     let name = format!("{product}-{version}.bin");
     (release_of(product, version, &name, ArtifactFormat::File, &manifest, content), manifest)
 }

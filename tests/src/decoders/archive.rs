@@ -49,7 +49,7 @@ pub fn tar(bytes: &[u8]) -> bool {
             Err(error) => panic!("what may be published is not installed: {error}"),
         }
     } else {
-        let content = ReleaseContent { sha256: Digest::ZERO, length: 1 << 20, entries: 10_000 };
+        let content = ReleaseContent { sha256: Digest::ZERO, length: 1 << 20, entries: 10_000, files_sha256: None };
         install(content).expect_err("what may not be published");
     }
     assert_eq!(fs::read_dir(directory.path()).expect("readable").count(), 2, "something was created outside");

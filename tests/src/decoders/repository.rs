@@ -93,7 +93,7 @@ pub(super) fn release() -> Release {
         artifact: Digest::of(b"artifact"),
         length: 8,
         format: ArtifactFormat::TarZst,
-        content: ReleaseContent { sha256: Digest::of(b"content"), length: 2048, entries: 3 },
+        content: ReleaseContent { sha256: Digest::of(b"content"), length: 2048, entries: 3, files_sha256: None },
         manifest: ManifestRef { sha256: Digest::of(b"manifest"), length: 90 },
         channels: [Channel::stable(), "beta".parse().expect("a name")].into(),
         min_from: Some(semver::Version::new(1, 0, 0)),

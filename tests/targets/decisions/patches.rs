@@ -1,6 +1,6 @@
 //! Tests of when a node fetches a patch, and that no failure of a patch prevents an update.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use updraft_engine::Engine;
@@ -9,11 +9,11 @@ use updraft_engine::io::{
     ActivationSettings, Effect, EventKind, FailureCause, HealthPolicy, HealthProbe, Input, InstallEffect,
     InstallResponse, InstalledRelease, NodeRecord, Now, PatchStep, StepFailure, StoreEffect, SwarmEffect, SwarmInput,
 };
-use updraft_engine::publish::patch_bases::{patch_bases, recompression_support};
+use updraft_engine::publish::patch_bases::{needed_patches, patch_bases, recompression_support};
 use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::Manifest;
-use updraft_protocol::meta::{MetaFile, MetaResponse};
+use updraft_protocol::meta::{MetaFile, MetaRequest, MetaResponse};
 use updraft_protocol::names::{Channel, Platform, ReleaseId};
 use updraft_protocol::node_status::ProductRecord;
 use updraft_protocol::patch::{RECOMPRESSING_SCHEMA, RecompressionSupport};
@@ -40,6 +40,7 @@ fn neighbour() -> PeerId {
 struct PatchingNode {
     new: Arc<Manifest>,
     patch: Arc<Manifest>,
+    repository: Digest,
     engine: Engine,
     now: Now,
     effects: Vec<Effect>,
@@ -80,12 +81,12 @@ impl PatchingNode {
         let recovered = Recovered { installed: Some(installed), settings: activation, ..Recovered::default() };
         let held = holds.then(|| (old.clone(), Some(Bitmap::full(old.piece_count()))));
         let config = config(PeerId::from_bytes(&[1; 8]).expect("in bounds"), repository, false);
-        let now = Now { wall: start(), mono_ms: 0 };
+        let (now, id) = (Now { wall: start(), mono_ms: 0 }, config.repository);
         let (engine, effects) = repository.disk().start(config, now, |found| {
             found.artifacts.extend(held);
             found.subscriptions.push((subscription(Some(DIRECTORY)), recovered));
         });
-        let mut node = Self { new, patch, engine, now, effects };
+        let mut node = Self { new, patch, repository: id, engine, now, effects };
         let address = "/ip4/192.0.2.1/tcp/1".to_owned();
         let (peer, member) = (neighbour(), member());
         node.input(Input::Swarm(SwarmInput::Connected { peer, address, outbound: false, member }));
@@ -156,7 +157,24 @@ impl PatchingNode {
     fn installs_the_patch(&mut self) {
         self.switches_by_patch();
         assert_eq!(self.emitted(EventKind::Installed), ["installed 1.1.0 over 1.0.0"]);
-        assert_eq!(self.applied().len(), 1);
+        assert!(self.applied().is_empty(), "no other node needs the artifact");
+    }
+
+    /// The neighbour begins to download the whole new release.
+    fn is_asked_for_the_artifact(&mut self) {
+        let (artifact, have) = (*self.new.artifact(), Bitmap::empty(self.new.piece_count()).as_bytes().to_vec());
+        let message = ControlMessage::Announce { handle: 0, artifact, wants: true, have };
+        self.input(Input::Swarm(SwarmInput::Control { peer: neighbour(), message }));
+    }
+
+    fn open_whole(&mut self, file: &Arc<Manifest>) {
+        assert!(self.open(file, Ok(Bitmap::full(file.piece_count()))), "it is wanted");
+    }
+
+    /// The length of the chain of patches that the installer was last instructed to apply to the installed tree.
+    fn staged_chain(&self) -> Option<usize> {
+        let Some(InstallEffect::Stage { patch, .. }) = self.steps().pop() else { return None };
+        Some(patch.as_ref()?.chain().count())
     }
 
     fn wait(&mut self, seconds: u64) {
@@ -307,33 +325,47 @@ fn an_unsigned_manifest_is_refused_and_its_sender_banned() {
 }
 
 #[test]
-fn a_tree_is_installed_from_its_patch_before_its_artifact_is_made() {
+fn a_tree_is_installed_from_its_patch_and_packed_only_for_a_neighbour() {
     // The old tree is enough: its artifact may be gone.
     for holds in [true, false] {
         let mut node = PatchingNode::with_level(holds, 1_000, Some(9));
         node.installs_the_patch();
-        let tree = node.effects.iter().find_map(|effect| match effect {
-            Effect::Store(StoreEffect::Patch { tree, .. }) => tree.clone(),
+        node.wait(60);
+        assert!(node.applied().is_empty() && node.request_for(&node.new).is_none());
+        assert!(
+            node.engine.inventory().iter().all(|stored| stored.need.is_some()),
+            "a repair needs the patch and its base"
+        );
+        node.is_asked_for_the_artifact();
+        let directory = node.effects.iter().find_map(|effect| match effect {
+            Effect::Store(StoreEffect::Patch { directory, .. }) => directory.as_deref(),
             _ => None,
         });
-        assert_eq!(tree, Some((DIRECTORY.to_owned(), format!("1.1.0-{}", node.new.artifact().short()))));
+        assert_eq!(directory, Some(DIRECTORY));
         node.patched(Ok(node.new.clone()));
         assert!(node.engine.has_artifact(node.new.artifact()));
     }
 }
 
 #[test]
-fn an_installed_release_whose_artifact_cannot_be_made_is_fetched_for_other_nodes() {
+fn a_request_for_its_manifest_has_the_artifact_made_but_never_downloaded() {
     let mut node = PatchingNode::with_level(true, 1_000, Some(9));
     node.installs_the_patch();
+    let file = MetaFile::Manifest { sha256: Digest::of(&node.new.encode()) };
+    let request = MetaRequest { repository: node.repository, file, limit: None };
+    node.input(Input::Swarm(SwarmInput::MetaRequested { channel: 1, peer: neighbour(), request }));
+    assert_eq!(node.applied().len(), 1);
     node.patched(Err(failure("a file was changed", FailureCause::Release)));
-    node.fetches_the_whole();
+    node.is_asked_for_the_artifact();
+    node.wait(5);
+    assert_eq!((node.request_for(&node.new), node.applied().len()), (None, 1));
 }
 
 #[test]
 fn an_artifact_for_other_nodes_waits_for_free_space() {
     let mut node = PatchingNode::with_level(true, 1_000, Some(9));
     node.installs_the_patch();
+    node.is_asked_for_the_artifact();
     node.patched(Err(failure("the disk is full", FailureCause::Environment)));
     node.wait(50);
     assert_eq!((node.request_for(&node.new), node.applied().len()), (None, 1), "nothing is fetched or tried");
@@ -347,7 +379,7 @@ fn an_artifact_for_other_nodes_waits_for_free_space() {
 }
 
 #[test]
-fn a_full_disk_is_not_tried_all_the_time_while_a_release_is_checked() {
+fn a_release_is_not_packed_while_it_is_checked() {
     let health = HealthPolicy {
         check: HealthProbe::Http("http://127.0.0.1:1/".to_owned()),
         interval_ms: 1_000,
@@ -365,11 +397,10 @@ fn a_full_disk_is_not_tried_all_the_time_while_a_release_is_checked() {
         ActivationSettings { health: Some(health), ..ActivationSettings::default() },
     );
     node.switches_by_patch();
-    assert_eq!(node.applied().len(), 1);
-    node.patched(Err(failure("the disk is full", FailureCause::Environment)));
+    node.is_asked_for_the_artifact();
     node.wait(30);
     assert!(node.emitted(EventKind::Installed).is_empty(), "it is still checked");
-    assert_eq!((node.request_for(&node.new), node.applied().len()), (None, 1), "nothing is fetched or tried");
+    assert_eq!((node.request_for(&node.new), node.applied().len()), (None, 0), "nothing is fetched or tried");
 }
 
 #[test]
@@ -449,25 +480,72 @@ fn two_behind() -> (PatchingNode, Arc<Manifest>, Arc<Manifest>) {
 fn two_small_patches_are_better_than_a_large_one() {
     let (mut node, between, first) = two_behind();
     node.fetch_patch();
-    assert!(node.applied().is_empty(), "the first is missing");
-    assert!(node.open(&first, Ok(Bitmap::full(first.piece_count()))));
-    assert_eq!(node.applied().len(), 1);
-    node.input(Input::Patched { artifact: *between.artifact(), result: Ok(between.clone()) });
-    assert_eq!(node.applied().len(), 2);
-    node.patched(Ok(node.new.clone()));
-    let how = "app 1.2.0 (any) is complete and verified, made with a chain of 2 patches from 1.0.0: 1.9 KiB instead of \
-               97.6 KiB";
-    assert_eq!(node.emitted(EventKind::FetchComplete).pop(), Some(how));
+    assert!(node.steps().is_empty(), "the first is missing");
+    node.open_whole(&first);
+    assert_eq!((node.staged_chain(), node.applied().len()), (Some(2), 0));
+    assert_eq!(node.request_for(&between), None);
 }
 
 #[test]
 fn a_chain_of_patches_that_breaks_costs_no_update() {
     let (mut node, between, first) = two_behind();
-    assert!(node.open(&first, Ok(Bitmap::full(first.piece_count()))));
-    let result = Err(failure("the disk is full", FailureCause::Environment));
-    node.input(Input::Patched { artifact: *between.artifact(), result });
+    assert!(node.open(&first, Err("the disk is full".to_owned())));
     node.fetches_the_whole();
     assert!(!node.open(&between, Err(String::new())), "nobody needs the artifact between");
+}
+
+/// A repository with the releases 1.0.0 to 1.`last`.0, and patches in both directions between neighbouring ones.
+/// Returns the artifacts, and the patches forwards and backwards.
+fn chained(last: u8) -> (TestRepository, Vec<Arc<Manifest>>, Vec<[Arc<Manifest>; 2]>) {
+    let mut repository = TestRepository::new(start());
+    repository.format = ArtifactFormat::TarZst;
+    let artifacts: Vec<_> =
+        (0..=last).map(|minor| repository.publish(&format!("1.{minor}.0"), &vec![minor; 20_000], start())).collect();
+    let patches = artifacts.windows(2).zip(0..).map(|(pair, fill)| {
+        [(&pair[0], &pair[1], 100), (&pair[1], &pair[0], 101)]
+            .map(|(from, to, length)| repository.add_patch((from, to), &vec![fill; length], Some(9), start()))
+    });
+    let patches = patches.collect();
+    (repository, artifacts, patches)
+}
+
+#[test]
+fn a_machine_that_is_ten_releases_behind_patches_its_tree() {
+    let (repository, artifacts, patches) = chained(10);
+    let (new, last) = (artifacts[10].clone(), patches[9][0].clone());
+    let mut node = PatchingNode::start(&repository, false, &artifacts[0], new, last, ActivationSettings::default());
+    for [forward, reverse] in &patches {
+        node.open_whole(forward);
+        assert_eq!(node.request_for(reverse), None);
+    }
+    assert_eq!((node.staged_chain(), node.request_for(&node.new)), (Some(10), None));
+}
+
+#[test]
+fn a_chain_leads_to_older_releases_too() {
+    let (mut repository, artifacts, patches) = chained(3);
+    let new = repository.publish("2.0.0", &vec![9; 20_000], start());
+    // The tree is that of 1.3.0, and the only patch to the new release starts two releases before it.
+    let last = repository.add_patch((&artifacts[1], &new), &[9; 100], Some(9), start());
+    let mut node = PatchingNode::start(&repository, false, &artifacts[3], new, last, ActivationSettings::default());
+    node.fetch_patch();
+    node.open_whole(&patches[2][1]);
+    node.open_whole(&patches[1][1]);
+    assert_eq!(node.staged_chain(), Some(3));
+}
+
+#[test]
+fn patches_between_recent_releases_stay_listed_and_shortcuts_only_to_offers() {
+    let (mut repository, artifacts, _) = chained(34);
+    for to in [20, 34] {
+        repository.add_patch((&artifacts[5], &artifacts[to]), &vec![1; to], Some(9), start());
+    }
+    let view = repository.view();
+    let new = view.release_of(artifacts[34].artifact()).expect("listed");
+    let needed = needed_patches(&view, new, &BTreeSet::from([&new.id.version]), view.patches.iter().map(AsRef::as_ref));
+    let stays = |from: usize, to: usize| needed.contains(&(*artifacts[from].artifact(), *artifacts[to].artifact()));
+    assert!((4..34).all(|minor| stays(minor, minor + 1) && stays(minor + 1, minor)));
+    assert!(stays(5, 34) && !stays(5, 20) && !stays(0, 1) && !stays(1, 0));
 }
 
 /// A machine that runs this version.
@@ -511,7 +589,7 @@ fn patches_start_from_what_most_machines_run_or_from_what_the_publisher_names() 
         let bases = patch_bases(&new, min_from.as_ref(), &named, &view, fleet);
         bases.iter().map(|base| base.id.version.to_string()).collect::<Vec<_>>()
     };
-    assert_eq!(bases(None, &[], &fleet), ["1.2.0", "1.0.0", "1.3.0"]);
+    assert_eq!(bases(None, &[], &fleet), ["1.2.0", "1.0.0", "1.3.0", "1.4.0"], "the newest links the chain");
     assert_eq!(bases(Some("1.1.0"), &[], &fleet), ["1.2.0", "1.3.0", "1.4.0"], "a channel points to the last");
     assert_eq!(bases(None, &["1.1.0", "9.0.0"], &fleet), ["1.1.0"]);
     assert_eq!(bases(None, &[], &BTreeMap::new()), ["1.4.0"]);

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use updraft::engine::install::release_dir;
 use updraft::engine::io::PatchStep;
-use updraft::{ArtifactFiles, InstallDir, PackOptions, make_patch, pack};
+use updraft::{ArtifactIndex, InstallDir, PackOptions, PatchFile, make_patch, pack};
 use updraft_delta::tree::TemporarySpace;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::patch::Patch;
@@ -57,12 +57,10 @@ impl UpdateBench {
         }
         let (new, to) = pack("1.1.0");
         fs::remove_dir_all(&tree).expect("removable");
-        let read = |path: &Path, release: &Release| {
-            let content = tempfile::tempfile_in(directory).expect("a file");
-            ArtifactFiles::read(path, ArtifactFormat::TarZst, &release.content, content).expect("readable")
-        };
-        let bytes =
-            make_patch(&read(&old, &from), &read(&new, &to), u64::MAX, &TemporarySpace::none()).expect("a patch").bytes;
+        let read = |path: &Path, release: &Release| ArtifactIndex::read(path, release, directory).expect("readable");
+        let bytes = make_patch(&mut read(&old, &from), &mut read(&new, &to), u64::MAX, &TemporarySpace::none())
+            .expect("a patch")
+            .bytes;
         let patch = directory.join("patch");
         fs::write(&patch, &bytes).expect("writable");
         let description = Patch {
@@ -91,7 +89,8 @@ impl UpdateBench {
         run_to_end(Command::new("sync").arg("-f").arg(&self.directory), "sync").succeeded();
         let (started, name) = (Instant::now(), release_dir(&self.step.to));
         if with_patch {
-            place.stage_patched("2", &self.step, &self.patch, &name, &mut || true).expect("patched");
+            let patch = PatchFile { step: &self.step, path: self.patch.clone() };
+            place.stage_patched("2", &[], &patch, &|| true).expect("patched");
         } else {
             unpack(&self.step.to, &self.artifacts[1]);
         }

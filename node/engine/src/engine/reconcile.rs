@@ -77,14 +77,15 @@ impl Engine {
         let prefetch = self.plan_all(view.as_deref(), now);
         self.remove_unassigned(now);
         let Some(view) = view else { return };
-        let mut wanted: Vec<Arc<Release>> =
-            self.subscriptions.iter().filter_map(|subscription| subscription.wanted().cloned()).collect();
-        wanted.extend(self.requested.iter().filter_map(|artifact| view.release_of(artifact).cloned()));
-        wanted.extend(self.to_repair(&view));
-        wanted.extend(self.to_reconstruct(&view));
-        wanted.extend(self.missing_to_fetch(now));
-        wanted.extend(prefetch);
-        wanted.extend(self.for_last_stage(&view, now));
+        let installing = self.subscriptions.iter().filter_map(|subscription| subscription.wanted().cloned());
+        let for_install: Vec<Arc<Release>> = installing.chain(prefetch).collect();
+        let mut in_full: Vec<Arc<Release>> =
+            self.requested.iter().filter_map(|artifact| view.release_of(artifact).cloned()).collect();
+        in_full.extend(self.to_repair(&view));
+        in_full.extend(self.to_reconstruct(&view));
+        in_full.extend(self.missing_to_fetch(now));
+        in_full.extend(self.for_last_stage(&view, now));
+        let wanted = [&for_install[..], &in_full].concat();
         let mut downloads: Vec<DownloadTarget> =
             wanted.iter().flat_map(|release| self.files_for(release, &view, now)).collect();
         downloads.extend(self.pushed_downloads(&view, now));
@@ -97,7 +98,7 @@ impl Engine {
             let outcome = self.fetch.unwant(&gone.sha256);
             self.effects.extend(outcome.effects.into_iter().map(Effect::Swarm));
         }
-        self.reconcile_patches(&view, now);
+        self.reconcile_patches(&for_install, &in_full, &view, now);
         let complete: Vec<Digest> =
             wanted.iter().map(|release| release.artifact).filter(|artifact| self.fetch.is_complete(artifact)).collect();
         self.notify_complete(&complete);
@@ -182,9 +183,13 @@ impl Engine {
             let is_stored = subscription.installed_artifact().is_some_and(|artifact| self.fetch.is_complete(artifact));
             let plan = subscription.next_plan(&context, is_stored);
             let patch = match (&plan.action, view) {
-                (Some((_, PlanAction::Install { release, .. })), Some(view)) => {
-                    self.patches.choose(release, subscription.installed_artifact(), view, &self.fetch, now.mono_ms)
-                }
+                (Some((_, PlanAction::Install { release, .. })), Some(view)) => self.patches.choose(
+                    release,
+                    subscription.usable_tree(&release.artifact),
+                    view,
+                    &self.fetch,
+                    now.mono_ms,
+                ),
                 _ => None,
             };
             prefetch.extend(plan.offered.clone().filter(|_| plan.may_fetch_ahead()));

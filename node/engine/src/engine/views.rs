@@ -148,9 +148,8 @@ impl Engine {
     /// The reason why a wanted artifact is not downloading; `None` if the artifact is downloading or is not wanted.
     pub fn waiting_for(&self, artifact: &Digest) -> Option<String> {
         if let Some(step) = self.patches.active(artifact) {
-            let is_applying = self.patches.is_applying(artifact);
-            let patch = &step.patch.sha256;
-            return if is_applying { Some(format!("applying the {step}")) } else { self.waiting_for(patch) };
+            let applying = self.patches.is_applying(artifact).then(|| format!("applying the {step}"));
+            return applying.or_else(|| step.chain().find_map(|step| self.waiting_for(&step.patch.sha256)));
         }
         let supply = self.wanted.get(artifact)?;
         let peers = self.connected_peers();

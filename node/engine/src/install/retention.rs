@@ -5,11 +5,13 @@ use std::sync::Arc;
 
 use updraft_protocol::digest::Digest;
 use updraft_protocol::names::Platform;
+use updraft_protocol::patch::Patch;
 use updraft_protocol::release::Release;
 use updraft_protocol::rollout::ChannelPolicy;
 
 use super::Subscription;
 use crate::metadata::catalog::CatalogView;
+use crate::transfer::patches::cheapest_chain;
 
 /// The reason why an artifact stays.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,7 +25,7 @@ pub enum Need {
     Installing,
     /// A channel that is followed here is at it.
     Current,
-    /// The file is a patch to a release that stays.
+    /// The file is a patch to a release that stays, or the artifact from which such patches start.
     Patch,
     /// A mirror falls back on it.
     Spare,
@@ -46,7 +48,7 @@ impl Need {
             Self::Previous => "is the rollback target",
             Self::Installing => "is being installed or held",
             Self::Current => "is what a channel is at",
-            Self::Patch => "is a patch to a release that stays",
+            Self::Patch => "makes a release that stays, as a patch or its base",
             Self::Spare => "is one of the newest that a mirror keeps",
             Self::Fetched => "is being fetched",
             Self::Pinned => "was asked for by an operator",
@@ -118,6 +120,16 @@ pub(crate) fn needed(view: &CatalogView, scope: &RetentionScope<'_>) -> BTreeMap
             }
             bytes = with;
             needed.insert(release.artifact, Need::Spare);
+        }
+    }
+    // A release that came as a patch may have no artifact here. A repair makes it from an older one, without a network.
+    for installed in scope.subscriptions.iter().filter_map(Subscription::installed_artifact) {
+        let Some(release) = view.release_of(installed).filter(|_| !(scope.is_whole)(installed)) else { continue };
+        let stored = |patch: &Patch| (scope.is_whole)(&patch.sha256).then_some(patch.length);
+        if let Some((_, last)) = cheapest_chain(release, view, &stored, scope.is_whole) {
+            for file in last.chain().map(|step| step.patch.sha256).chain([last.base().artifact]) {
+                needed.entry(file).or_insert(Need::Patch);
+            }
         }
     }
     // A node that serves a release also serves the patches that lead to it.

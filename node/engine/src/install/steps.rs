@@ -76,13 +76,24 @@ impl Subscription {
     /// Handles the end of the download of a patch. If the patch applies to the installed tree, that is quicker than
     /// reconstructing the artifact and unpacking it.
     pub(crate) fn patch_complete(&mut self, step: &PatchStep) {
-        let applies =
-            self.installed_artifact() == Some(&step.from.artifact) && step.patch.applies_to_tree_of(&step.from);
-        if applies
-            && matches!(self.state_for(&step.to.artifact), Some(AttemptState::Fetching { patch_error: None, .. }))
+        if self.is_fetching(&step.to.artifact)
+            && self.usable_tree(&step.to.artifact).is_some_and(|tree| step.applies_to_tree(tree))
         {
             self.stage(Some(step.clone()));
         }
+    }
+
+    /// Whether the current attempt waits for the download of `artifact`.
+    pub(crate) fn is_fetching(&self, artifact: &Digest) -> bool {
+        matches!(self.state_for(artifact), Some(AttemptState::Fetching { .. }))
+    }
+
+    /// The artifact of the installed tree, unless that tree has proved useless for making `artifact`: a patch failed on
+    /// it, or it is the tree that needs a repair.
+    pub(crate) fn usable_tree(&self, artifact: &Digest) -> Option<&Digest> {
+        let is_useless =
+            |tree: &&Digest| self.patch_error(artifact).is_some() || *tree == artifact && self.is_fetching(artifact);
+        self.installed_artifact().filter(|tree| !is_useless(tree))
     }
 
     /// Has the release unpacked, or made from the installed one and a patch. A mirror only keeps it.
@@ -110,13 +121,6 @@ impl Subscription {
     /// The artifact of the release that is installed in the directory.
     pub(crate) fn installed_artifact(&self) -> Option<&Digest> {
         self.spec.directory.as_ref().and(self.installed.as_ref()).map(|installed| &installed.artifact)
-    }
-
-    /// The directory, and the name of the tree that `artifact` has in it, if it is installed or about to be.
-    pub(crate) fn tree_of(&self, artifact: &Digest) -> Option<(String, String)> {
-        let target = self.attempt.as_ref().map(|attempt| &attempt.to);
-        let tree = target.into_iter().chain(&self.installed).find(|tree| tree.artifact == *artifact)?;
-        Some((self.spec.directory.clone()?, tree.release_dir.clone()))
     }
 
     pub(super) fn staged(&mut self, transaction: &str, result: Result<Option<String>, StepFailure>, now_ms: u64) {

@@ -109,12 +109,11 @@ pub enum StoreEffect {
         /// Whether the store must also verify the hash of every such piece.
         hash: bool,
     },
-    /// Reconstruct the artifact of a release from a patch. The response is `Patched`.
+    /// Reconstruct the artifact of a release from a chain of patches. The response is `Patched`.
     Patch {
         step: PatchStep,
-        /// The install directory of the release, and the name of the release's unpacked tree below `releases/`. The
-        /// tree may not exist yet.
-        tree: Option<(String, String)>,
+        /// An install directory that has the tree of the release, or that of the chain's base.
+        directory: Option<String>,
     },
     /// Save the addresses at which a peer was reached.
     SavePeer {

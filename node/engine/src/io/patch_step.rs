@@ -4,6 +4,7 @@ use std::fmt;
 use std::iter::successors;
 use std::sync::Arc;
 
+use updraft_protocol::digest::Digest;
 use updraft_protocol::patch::Patch;
 use updraft_protocol::release::Release;
 use updraft_protocol::units::bytes;
@@ -16,7 +17,7 @@ pub struct PatchStep {
     pub from: Arc<Release>,
     /// The release that the patch produces.
     pub to: Arc<Release>,
-    /// The earlier patch that must first reconstruct the base release `from`; `None` if the base is available.
+    /// The earlier patch that must first make the files of `from`; `None` if they are available.
     pub before: Option<Arc<PatchStep>>,
 }
 
@@ -24,6 +25,16 @@ impl PatchStep {
     /// Iterates over this patch and the patches that must be applied before it, from the last to the first.
     pub fn chain(&self) -> impl Iterator<Item = &Self> {
         successors(Some(self), |step| step.before.as_deref())
+    }
+
+    /// The release from which the chain starts.
+    pub fn base(&self) -> &Arc<Release> {
+        &self.chain().last().unwrap_or(self).from
+    }
+
+    /// Whether the chain makes the tree of its release from the installed tree of the artifact `installed`.
+    pub(crate) fn applies_to_tree(&self, installed: &Digest) -> bool {
+        self.base().artifact == *installed && self.patch.applies_to_tree_of(self.base())
     }
 
     /// Total size in bytes of this patch and of all patches that must be applied before it.
@@ -39,7 +50,6 @@ impl fmt::Display for PatchStep {
             1 => f.write_str("patch")?,
             count => write!(f, "chain of {count} patches")?,
         }
-        let first = self.chain().last().unwrap_or(self);
-        write!(f, " from {}: {} instead of {}", first.from.id.version, bytes(self.length()), bytes(self.to.length))
+        write!(f, " from {}: {} instead of {}", self.base().id.version, bytes(self.length()), bytes(self.to.length))
     }
 }

@@ -19,7 +19,7 @@ pub(crate) fn release(minor: u64) -> Arc<Release> {
         artifact: digest("artifact"),
         length: 8,
         format: ArtifactFormat::TarZst,
-        content: ReleaseContent { sha256: digest("content"), length: 100, entries: 3 },
+        content: ReleaseContent { sha256: digest("content"), length: 100, entries: 3, files_sha256: None },
         manifest: ManifestRef { sha256: digest("manifest"), length: 64 },
         channels: [Channel::stable()].into(),
         min_from: None,

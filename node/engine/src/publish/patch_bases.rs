@@ -18,9 +18,14 @@ use crate::metadata::catalog::CatalogView;
 /// takes, and the metadata that every node reads.
 const DEFAULT_PATCHES: usize = 3;
 
+/// Number of the newest releases of a platform whose patches from and to the release before stay listed. Bounds the
+/// metadata, and the files that a seed serves.
+const CHAINED_RELEASES: usize = 32;
+
 /// Chooses the base releases from which to make patches to `new`: the versions that the publisher has `named`, or else
 /// versions that machines of the `fleet` run or that a channel offers. Only releases that can update to `new`
-/// qualify. The release that most machines run comes first.
+/// qualify. The release that most machines run comes first. Unless versions are named, the newest one is always a base,
+/// so that chains of patches connect all releases.
 pub fn patch_bases(
     new: &ReleaseId,
     min_from: Option<&Version>,
@@ -38,10 +43,8 @@ pub fn patch_bases(
             && release.id.version < new.version
             && min_from.is_none_or(|from| release.id.version >= *from)
     };
-    let mut bases: Vec<(usize, &Arc<Release>)> = view
-        .releases_of(&new.product)
-        .iter()
-        .filter(|release| is_base(release))
+    let older = || view.releases_of(&new.product).iter().filter(|release| is_base(release));
+    let mut bases: Vec<(usize, &Arc<Release>)> = older()
         .map(|release| (machines(release), release))
         .filter(|(machines, release)| {
             if named.is_empty() { *machines > 0 || view.offers(release) } else { named.contains(&release.id.version) }
@@ -49,7 +52,10 @@ pub fn patch_bases(
         .collect();
     bases.sort_by(|(machines, release), (other, than)| (other, &than.id.version).cmp(&(machines, &release.id.version)));
     let limit = if named.is_empty() { DEFAULT_PATCHES } else { MAX_PATCHES };
-    bases.into_iter().take(limit).map(|(_, release)| release.clone()).collect()
+    let mut bases: Vec<Arc<Release>> = bases.into_iter().take(limit).map(|(_, release)| release.clone()).collect();
+    let newest = older().max_by_key(|release| &release.id.version);
+    bases.extend(newest.filter(|newest| named.is_empty() && !bases.contains(newest)).cloned());
+    bases
 }
 
 /// Tells, at a seed, whether all machines of the `fleet` that install `product` can apply a patch that sees through
@@ -63,21 +69,36 @@ pub fn recompression_support(product: &Product, fleet: &BTreeMap<PeerId, NodeRec
     }
 }
 
-/// Returns the patches that are still needed, each as the digests of its base and its result. A patch is needed if it
-/// leads to one of the `versions` that channels offer, or to the base of such a patch. Other patches are dropped from
-/// the metadata, because every node reads it.
+/// Returns the patches that are still needed once `new` is listed, each as the digests of its base and its result: those
+/// to one of the `versions` that channels offer, and those between a recent release and the newest of its bases. Other
+/// patches are dropped from the metadata, because every node reads it.
 pub fn needed_patches<'a>(
     view: &CatalogView,
+    new: &Release,
     versions: &BTreeSet<&Version>,
     patches: impl Iterator<Item = &'a Patch>,
 ) -> BTreeSet<(Digest, Digest)> {
-    let is_offered = |artifact: &Digest| {
-        // A release that is about to be listed is offered.
-        view.release_of(artifact).is_none_or(|release| versions.contains(&release.id.version))
+    let releases = || view.releases_of(&new.id.product).iter().map(AsRef::as_ref).chain([new]);
+    let by_artifact: BTreeMap<Digest, &Release> = releases().map(|release| (release.artifact, release)).collect();
+    let is_recent = |release: &Release| {
+        let newer = releases()
+            .filter(|other| other.id.platform == release.id.platform && other.id.version > release.id.version);
+        newer.count() < CHAINED_RELEASES
     };
-    let (mut needed, others): (BTreeSet<(Digest, Digest)>, _) =
-        patches.map(|patch| (patch.from, patch.to)).partition(|(_, to)| is_offered(to));
-    let starts: BTreeSet<Digest> = needed.iter().map(|(from, _)| *from).collect();
-    needed.extend(others.into_iter().filter(|(from, to)| starts.contains(to) && !starts.contains(from)));
+    let (mut needed, mut newest_bases) = (BTreeSet::new(), BTreeMap::<Digest, &Release>::new());
+    for patch in patches {
+        let Some((&from, &to)) = by_artifact.get(&patch.from).zip(by_artifact.get(&patch.to)) else { continue };
+        let is_reverse = to.id.version < from.id.version;
+        if versions.contains(&to.id.version) || is_reverse && is_recent(from) {
+            needed.insert((patch.from, patch.to));
+        }
+        if !is_reverse
+            && is_recent(to)
+            && newest_bases.get(&patch.to).is_none_or(|base| base.id.version < from.id.version)
+        {
+            newest_bases.insert(patch.to, from);
+        }
+    }
+    needed.extend(newest_bases.into_iter().map(|(to, from)| (from.artifact, to)));
     needed
 }

@@ -88,7 +88,7 @@ pub struct ValidatedPush {
     pub file: Verified<Targets>,
     /// The release that is new in the role.
     pub release: Option<Arc<Release>>,
-    /// Patches to that release.
+    /// Patches to and from that release.
     pub patches: Vec<Arc<Patch>>,
     /// Target paths of the releases that the push retires.
     pub retired: Vec<String>,
@@ -264,11 +264,21 @@ pub fn validate(push: &PushRequest, data: &[u8], view: &CatalogView, now: UtcTim
     let pushed = push.release.as_ref().map(|release| &release.path);
     let artifact = pushed.and_then(|path| file.targets.get(path)?.sha256());
     let is_new = |(path, _): &(&String, &TargetInfo)| held.is_none_or(|held| !held.targets.contains_key(*path));
-    let mut patches = Vec::new();
+    let mut patches: Vec<Arc<Patch>> = Vec::new();
     for (path, target) in file.targets.iter().filter(is_new).filter(|(path, _)| Some(*path) != pushed) {
-        // A release that is listed gets no more patches: machines run what was signed with it.
-        let leads_there = |patch: &Patch| patches.len() < MAX_PATCHES && Some(patch.to) == artifact;
-        match Patch::from_target(path, target).filter(leads_there) {
+        // Patches come with a new release: to it, and one back to a listed release, whose signed digest judges the result.
+        let is_reverse = |patch: &Patch| {
+            Some(patch.from) == artifact && view.products_of(&patch.to).any(|product| *product == patch.product)
+        };
+        let leading_there = patches.iter().filter(|patch| Some(patch.to) == artifact).count();
+        let belongs = |patch: &Patch| {
+            if Some(patch.to) == artifact {
+                leading_there < MAX_PATCHES
+            } else {
+                is_reverse(patch) && patches.len() == leading_there
+            }
+        };
+        match Patch::from_target(path, target).filter(belongs) {
             Some(patch) => patches.push(Arc::new(patch)),
             None => {
                 return Err(RuleError::from(format!(

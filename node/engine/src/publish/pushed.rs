@@ -129,7 +129,7 @@ fn retained_patches(new: &NewRelease<'_>, view: &CatalogView, now: UtcTime) -> B
         versions.extend(offers.map(|offer| &offer.version).chain(policy.awaiting_approval()));
     }
     let listed = view.patches.iter().filter(|patch| patch.product == *product).map(|patch| &**patch);
-    needed_patches(view, &versions, listed.chain(new.patches.iter().map(|made| &made.patch)))
+    needed_patches(view, new.release, &versions, listed.chain(new.patches.iter().map(|made| &made.patch)))
 }
 
 /// Removes releases by their target paths, and the patches from and to them.

@@ -1,11 +1,10 @@
 //! Decides which releases are fetched as patches (delta updates).
 //!
-//! A patch needs the artifact of an older release. Either that is stored, or another patch produces it. The last patch
-//! can also start from the installed tree. Of all such routes, the node takes the one with the fewest bytes still to
-//! fetch, unless the new artifact itself lacks no more than that. If anything goes wrong, it fetches the artifact, and
-//! tries no other patch to it.
+//! A chain of patches starts from the installed tree or from a stored artifact, and may lead to newer and older
+//! releases. The node takes the chain with the fewest bytes still to fetch, unless the new artifact itself lacks no more
+//! than that. If anything goes wrong, it fetches the artifact, and tries no other patch to it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use updraft_protocol::digest::Digest;
@@ -23,13 +22,19 @@ const STALL_TIMEOUT_MS: u64 = 60_000;
 /// Delay before retrying an artifact that only other nodes need, after the disk lacked free space for it.
 const NO_SPACE_RETRY_MS: u64 = 60_000;
 
-/// Maximum number of patches in a chain. Applying each takes as long as packing a whole release.
-const MAX_CHAIN: usize = 3;
+/// Maximum number of patches in a chain. Bounds the work for hostile metadata: a publisher keeps far fewer listed.
+const MAX_CHAIN: usize = 256;
+
+/// A chain from a stored artifact unpacks and packs the whole release. So it must save this share of the artifact's
+/// size, compared with a chain from the installed tree.
+const REPACK_COST_DIVISOR: u64 = 16;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum PatchState {
-    /// The patch is being fetched: `received` bytes have arrived, the last at `since_ms`.
+    /// The patches are being fetched: `received` bytes have arrived, the last at `since_ms`.
     Fetching { received: u64, since_ms: u64 },
+    /// The patches are stored. The artifact is built only once the installed tree is not enough.
+    Downloaded,
     /// The store is building the artifact.
     Applying,
     /// The artifact is built.
@@ -43,7 +48,7 @@ enum PatchState {
 
 impl PatchState {
     fn is_active(self) -> bool {
-        matches!(self, Self::Fetching { .. } | Self::Applying)
+        matches!(self, Self::Fetching { .. } | Self::Downloaded | Self::Applying)
     }
 }
 
@@ -53,12 +58,14 @@ pub(crate) struct PatchPlanner {
     chosen: BTreeMap<Digest, (PatchStep, PatchState)>,
     /// For each artifact that is fetched in full although an older release existed, the reason why no patch is used.
     full_reasons: BTreeMap<Digest, String>,
+    /// The listed artifacts that neighbours have asked for, and that this node lacked.
+    pub(crate) demanded: BTreeSet<Digest>,
 }
 
 impl PatchPlanner {
     /// Chooses the patch to download instead of the full artifact of `release`; later calls keep the choice. Returns
     /// `None` if the artifact is already stored, is deferred, or must be downloaded in full. `installed` is the
-    /// artifact of the installed release, which may be `release` itself.
+    /// artifact of a usable installed tree, which may be that of `release` itself.
     pub(crate) fn choose(
         &mut self,
         release: &Release,
@@ -70,9 +77,16 @@ impl PatchPlanner {
         if fetch.is_complete(&release.artifact) || self.is_deferred(&release.artifact, now_ms) {
             return None;
         }
-        if self.chosen.get(&release.artifact).is_some_and(|(_, state)| !matches!(state, PatchState::Deferred { .. })) {
-            return self.active(&release.artifact);
+        let has_base = |step: &PatchStep| {
+            fetch.is_complete(&step.base().artifact)
+                || installed.is_some_and(|tree| *tree == release.artifact || step.applies_to_tree(tree))
+        };
+        match self.chosen.get(&release.artifact) {
+            Some((step, PatchState::Fetching { .. } | PatchState::Downloaded)) if !has_base(step) => {}
+            Some((_, PatchState::Deferred { .. })) | None => {}
+            Some(_) => return self.active(&release.artifact),
         }
+        self.chosen.remove(&release.artifact);
         let Some(last) = self.cheapest(release, installed, view, fetch) else {
             let why = if view.patches.iter().any(|patch| patch.to == release.artifact) {
                 "no patch from what is here saves anything"
@@ -85,12 +99,7 @@ impl PatchPlanner {
             return None;
         };
         self.full_reasons.remove(&release.artifact);
-        for step in last.chain() {
-            if self.active(&step.to.artifact).is_none() {
-                let state = PatchState::Fetching { received: 0, since_ms: now_ms };
-                self.chosen.insert(step.to.artifact, (step.clone(), state));
-            }
-        }
+        self.chosen.insert(release.artifact, (last, PatchState::Fetching { received: 0, since_ms: now_ms }));
         self.active(&release.artifact)
     }
 
@@ -120,8 +129,7 @@ impl PatchPlanner {
         self.full_reasons.get(artifact).map(String::as_str)
     }
 
-    /// Finds the route to `release` with the fewest bytes still to fetch, and returns its last patch. `None` if
-    /// fetching the full artifact is cheapest.
+    /// Finds the best chain to `release`, and returns its last patch. `None` if fetching the full artifact is cheapest.
     fn cheapest(
         &self,
         release: &Release,
@@ -133,29 +141,24 @@ impl PatchPlanner {
             length.saturating_sub(fetch.view(file).map_or(0, |transfer| transfer.bytes_done))
         };
         let full = missing(&release.artifact, release.length);
-        let has_failed =
-            |artifact: &Digest| self.chosen.get(artifact).is_some_and(|(_, state)| *state == PatchState::Failed);
-        // The old tree can replace its artifact as the base. If the new tree is there already, nothing else is needed.
-        let has_tree = |patch: &Patch| {
-            let is_made = |tree: &Digest| *tree == patch.to && fetch.is_complete(&patch.sha256);
-            patch.to == release.artifact
-                && view.release_of(&patch.from).is_some_and(|from| patch.applies_to_tree_of(from))
-                && installed.is_some_and(|tree| *tree == patch.from || is_made(tree))
+        let cost = |patch: &Patch| (!self.has_failed(&patch.to)).then(|| missing(&patch.sha256, patch.length));
+        let chain = |is_base: &dyn Fn(&Digest) -> bool| {
+            cheapest_chain(release, view, &cost, is_base).filter(|(bytes, _)| *bytes < full)
         };
-        let mut routes: BTreeMap<Digest, PatchRoute<'_>> = BTreeMap::new();
-        // Each round finds the routes that are one patch longer.
-        for _ in 0..MAX_CHAIN {
-            for patch in view.patches.iter().filter(|patch| !has_failed(&patch.to)) {
-                let is_stored = fetch.is_complete(&patch.from) || has_tree(patch);
-                let before = if is_stored { Some(0) } else { routes.get(&patch.from).map(|route| route.bytes) };
-                let Some(before) = before else { continue };
-                let bytes = missing(&patch.sha256, patch.length).saturating_add(before);
-                if bytes < full && routes.get(&patch.to).is_none_or(|other| bytes < other.bytes) {
-                    routes.insert(patch.to, PatchRoute { bytes, patch, is_chain: !is_stored });
-                }
-            }
-        }
-        step_to(&release.artifact, &routes, view, MAX_CHAIN)
+        let from_tree = match installed {
+            // The tree is packed again. Any stored patch to it has the level for that.
+            Some(tree) if *tree == release.artifact => chain(&|_| true).filter(|(bytes, _)| *bytes == 0),
+            Some(tree) => chain(&|base| base == tree).filter(|(_, step)| step.applies_to_tree(tree)),
+            None => None,
+        };
+        let from_artifact = chain(&|base| fetch.is_complete(base));
+        let repack_cost = if installed == Some(&release.artifact) { 0 } else { release.length / REPACK_COST_DIVISOR };
+        let from_artifact = from_artifact.map(|(bytes, step)| (bytes.saturating_add(repack_cost), step));
+        from_artifact.into_iter().chain(from_tree).min_by_key(|(bytes, _)| *bytes).map(|(_, step)| step)
+    }
+
+    pub(crate) fn has_failed(&self, artifact: &Digest) -> bool {
+        self.chosen.get(artifact).is_some_and(|(_, state)| *state == PatchState::Failed)
     }
 
     /// The patch that is being downloaded or applied to build `artifact`, if any.
@@ -191,37 +194,35 @@ impl PatchPlanner {
         matches!(self.chosen.get(artifact), Some((_, PatchState::Deferred { until_ms })) if now_ms < *until_ms)
     }
 
-    /// Whether `artifact` is an intermediate result in a chain of patches: one patch builds it, and an active patch
-    /// needs it as its base.
-    pub(crate) fn is_base(&self, artifact: &Digest) -> bool {
-        let needs = |step: &PatchStep| step.before.as_ref().is_some_and(|before| before.to.artifact == *artifact);
-        self.chosen.values().any(|(step, state)| state.is_active() && needs(step))
+    /// Notes which chains have arrived in full since the last call, and returns them.
+    pub(crate) fn take_arrived(&mut self, fetch: &PieceScheduler) -> Vec<PatchStep> {
+        let mut arrived = Vec::new();
+        for (step, state) in self.chosen.values_mut() {
+            let is_complete = || step.chain().all(|step| fetch.is_complete(&step.patch.sha256));
+            if matches!(state, PatchState::Fetching { .. }) && is_complete() {
+                *state = PatchState::Downloaded;
+                arrived.push(step.clone());
+            }
+        }
+        arrived
     }
 
-    /// Patches that are completely fetched and not yet being applied.
-    pub(crate) fn downloaded(&self, fetch: &PieceScheduler) -> impl Iterator<Item = &PatchStep> {
-        let is_complete = move |(step, state): &&(PatchStep, PatchState)| {
-            matches!(state, PatchState::Fetching { .. }) && fetch.is_complete(&step.patch.sha256)
-        };
-        self.chosen.values().filter(is_complete).map(|(step, _)| step)
+    /// Chains that are completely fetched, and have not failed.
+    pub(crate) fn arrived(&self) -> impl Iterator<Item = &PatchStep> {
+        let has_arrived = |state: &PatchState| !matches!(state, PatchState::Fetching { .. } | PatchState::Failed);
+        self.chosen.values().filter(move |(_, state)| has_arrived(state)).map(|(step, _)| step)
     }
 
-    /// Returns the next patch that the store must apply, and marks it as being applied. Only one patch is applied at a
-    /// time, because each takes memory and a core.
-    pub(crate) fn start_next(
-        &mut self,
-        fetch: &PieceScheduler,
-        may_apply: impl Fn(&PatchStep) -> bool,
-    ) -> Option<PatchStep> {
-        if self.chosen.values().any(|(_, state)| *state == PatchState::Applying) {
-            return None;
-        }
-        let is_ready = |step: &&PatchStep| self.active(&step.from.artifact).is_none() && may_apply(step);
-        let step = self.downloaded(fetch).find(is_ready)?.clone();
-        if let Some((_, state)) = self.chosen.get_mut(&step.to.artifact) {
-            *state = PatchState::Applying;
-        }
-        Some(step)
+    /// Chains that are completely fetched and not yet being applied.
+    pub(crate) fn downloaded(&self) -> impl Iterator<Item = &PatchStep> {
+        self.chosen.values().filter(|(_, state)| *state == PatchState::Downloaded).map(|(step, _)| step)
+    }
+
+    /// Marks the chain to `artifact` as being applied by the store. Returns false while another one is, because each
+    /// takes memory and a core.
+    pub(crate) fn start(&mut self, artifact: &Digest) -> bool {
+        let is_idle = self.chosen.values().all(|(_, state)| *state != PatchState::Applying);
+        self.chosen.get_mut(artifact).filter(|_| is_idle).map(|(_, state)| *state = PatchState::Applying).is_some()
     }
 
     /// Records that the store has built `artifact`.
@@ -231,21 +232,17 @@ impl PatchPlanner {
         }
     }
 
-    /// Marks a patch as unusable. `file` is the digest of the patch, or of the artifact that it builds. Returns the
-    /// patch if it was active.
-    pub(crate) fn fail(&mut self, file: &Digest, reason: &str) -> Option<PatchStep> {
-        let mut chosen = self.chosen.iter_mut().filter(|(_, (_, state))| state.is_active());
-        let (_, (step, state)) = chosen.find(|(to, (step, _))| *to == file || step.patch.sha256 == *file)?;
-        *state = PatchState::Failed;
-        let failed = step.clone();
-        for (step, state) in self.chosen.values_mut().filter(|(_, state)| state.is_active()) {
-            if step.chain().any(|step| step.to.artifact == failed.to.artifact) {
+    /// Marks the active chains as unusable that have the patch `file`, or build the artifact `file`. Returns them.
+    pub(crate) fn fail(&mut self, file: &Digest, reason: &str) -> Vec<PatchStep> {
+        let mut failed = Vec::new();
+        for (artifact, (step, state)) in self.chosen.iter_mut().filter(|(_, (_, state))| state.is_active()) {
+            if artifact == file || step.chain().any(|step| step.patch.sha256 == *file) {
                 *state = PatchState::Failed;
-                self.full_reasons.insert(step.to.artifact, format!("a patch cannot be used: {reason}"));
+                self.full_reasons.insert(*artifact, format!("the patch cannot be used: {reason}"));
+                failed.push(step.clone());
             }
         }
-        self.full_reasons.insert(failed.to.artifact, format!("the patch cannot be used: {reason}"));
-        Some(failed)
+        failed
     }
 
     /// Returns the artifacts whose patch download has stalled. `is_idle` is true while no data can arrive, and restarts
@@ -254,9 +251,9 @@ impl PatchPlanner {
         let mut stalled = Vec::new();
         for (artifact, (step, state)) in &mut self.chosen {
             let PatchState::Fetching { received, since_ms } = state else { continue };
-            let patch = step.patch.sha256;
-            let arrived = fetch.view(&patch).map_or(0, |transfer| transfer.counts.received());
-            if is_idle || arrived != *received || fetch.is_complete(&patch) {
+            let transfers = step.chain().filter_map(|step| fetch.view(&step.patch.sha256));
+            let arrived = transfers.map(|transfer| transfer.counts.received()).sum();
+            if is_idle || arrived != *received {
                 (*received, *since_ms) = (arrived, now_ms);
             } else if now_ms.saturating_sub(*since_ms) >= STALL_TIMEOUT_MS {
                 stalled.push(*artifact);
@@ -265,33 +262,57 @@ impl PatchPlanner {
         stalled
     }
 
-    /// Forgets inactive patches whose target artifact is no longer `known`.
-    pub(crate) fn prune(&mut self, known: impl Fn(&Digest) -> bool) {
-        self.chosen.retain(|artifact, (_, state)| state.is_active() || known(artifact));
+    /// Forgets the artifacts that are no longer `known`, and gives up chains to those that are no longer `wanted`.
+    pub(crate) fn prune(&mut self, known: impl Fn(&Digest) -> bool, wanted: impl Fn(&Digest) -> bool) {
+        self.chosen.retain(|artifact, (_, state)| match state {
+            PatchState::Applying => true,
+            PatchState::Fetching { .. } | PatchState::Downloaded => wanted(artifact),
+            PatchState::Applied | PatchState::Failed | PatchState::Deferred { .. } => known(artifact),
+        });
         self.full_reasons.retain(|artifact, _| known(artifact));
+        self.demanded.retain(known);
     }
 }
 
-/// A chain of patches that builds an artifact.
-struct PatchRoute<'a> {
-    /// Bytes still to fetch.
-    bytes: u64,
-    /// The last patch.
-    patch: &'a Arc<Patch>,
-    /// Whether the artifact that the last patch applies to must itself be built by a patch.
-    is_chain: bool,
-}
-
-/// Returns the last step of the patch chain in `routes` that builds `artifact`. `None` if the chain has more than `max`
-/// patches.
-fn step_to(
-    artifact: &Digest,
-    routes: &BTreeMap<Digest, PatchRoute<'_>>,
+/// Finds the chain of patches to `release` that costs least, and returns its cost and its last patch. Of two such
+/// chains, the shorter wins. `cost` is `None` for a patch that must not be used, and `is_base` holds for the artifacts
+/// from which a chain may start.
+///
+/// This is Dijkstra's algorithm, from `release` backwards.
+pub(crate) fn cheapest_chain(
+    release: &Release,
     view: &CatalogView,
-    max: usize,
-) -> Option<PatchStep> {
-    let PatchRoute { patch, is_chain, .. } = routes.get(artifact).filter(|_| max > 0)?;
-    let before = if *is_chain { Some(Arc::new(step_to(&patch.from, routes, view, max - 1)?)) } else { None };
-    let (from, to) = (view.release_of(&patch.from)?.clone(), view.release_of(artifact)?.clone());
-    Some(PatchStep { patch: (*patch).clone(), from, to, before })
+    cost: &dyn Fn(&Patch) -> Option<u64>,
+    is_base: &dyn Fn(&Digest) -> bool,
+) -> Option<(u64, PatchStep)> {
+    let mut leading_to: BTreeMap<Digest, Vec<usize>> = BTreeMap::new();
+    for (index, patch) in view.patches.iter().enumerate().filter(|(_, patch)| patch.product == release.id.product) {
+        leading_to.entry(patch.to).or_default().push(index);
+    }
+    // For each artifact that was reached, the patch that leads from it towards `release`.
+    let mut onward: BTreeMap<Digest, &Arc<Patch>> = BTreeMap::new();
+    let mut queue = BTreeSet::new();
+    let (mut reached, mut bytes, mut length) = (release.artifact, 0_u64, 0);
+    while length == 0 || !is_base(&reached) {
+        for index in leading_to.remove(&reached).unwrap_or_default().into_iter().filter(|_| length < MAX_CHAIN) {
+            queue.extend(cost(&view.patches[index]).map(|more| (bytes.saturating_add(more), length + 1, index)));
+        }
+        let patch = loop {
+            let index;
+            (bytes, length, index) = queue.pop_first()?;
+            let patch = &view.patches[index];
+            if patch.from != release.artifact && !onward.contains_key(&patch.from) {
+                break patch;
+            }
+        };
+        onward.insert(patch.from, patch);
+        reached = patch.from;
+    }
+    let mut last = None;
+    while let Some(&patch) = onward.get(&reached) {
+        let (from, to) = (view.release_of(&patch.from)?.clone(), view.release_of(&patch.to)?.clone());
+        last = Some(PatchStep { patch: patch.clone(), from, to, before: last.map(Arc::new) });
+        reached = patch.to;
+    }
+    Some((bytes, last?))
 }

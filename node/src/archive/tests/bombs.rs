@@ -23,14 +23,12 @@ fn a_bomb_is_unpacked_no_further_than_declared() {
 #[test]
 fn a_bomb_from_which_a_patch_starts_is_unpacked_no_further_than_declared() {
     let archive = compress(&raw(|tar| tar.file(b"bomb", &vec![0; 48 << 20])));
-    for (format, artifact) in [(ArtifactFormat::TarZst, archive), (ArtifactFormat::File, vec![7; 2 << 20])] {
-        let (bench, content) = (UnpackFixture::new(&artifact), tempfile::NamedTempFile::new().expect("a file"));
-        let signed = ReleaseContent { length: DECLARED_BYTES, ..anything(&artifact).content };
-        let read = ArtifactFiles::read(&bench.artifact(), format, &signed, content.reopen().expect("there"));
-        let error = read.expect_err("refused").to_string();
-        assert!(error.starts_with("the artifact unpacks to more than"), "{error}");
-        assert!(content.as_file().metadata().expect("there").len() <= DECLARED_BYTES);
-    }
+    let (bench, mut release) = (UnpackFixture::new(&archive), anything(&archive));
+    release.content.length = DECLARED_BYTES;
+    let unpacked = ReleaseFiles::unpacked(&bench.artifact(), &release, &bench.staging());
+    assert!(matches!(unpacked, Err(PatchError::Archive(ArchiveError::ContentTooLong { .. }))));
+    let indexed = ArtifactIndex::read(&bench.artifact(), &release, &bench.staging());
+    assert!(matches!(indexed, Err(ArchiveError::ContentTooLong { .. })));
 }
 
 #[test]

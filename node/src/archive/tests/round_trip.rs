@@ -58,7 +58,10 @@ fn another_tar_reader_sees_the_same_names() {
 fn a_single_file_becomes_an_executable_of_the_given_name() {
     let bench = UnpackFixture::new(b"\x7fELF and so on");
     let packed = bench.inspect(ArtifactFormat::File).expect("publishable");
-    assert_eq!(packed.content, ReleaseContent { sha256: Digest::of(b"\x7fELF and so on"), length: 14, entries: 1 });
+    assert_eq!(
+        packed.content,
+        ReleaseContent { sha256: Digest::of(b"\x7fELF and so on"), length: 14, entries: 1, files_sha256: None }
+    );
     bench.unpack(ArtifactFormat::File, &expected(&packed)).expect("unpacked");
     assert_eq!(read(&bench.staging()), TestTree::from([(path(b"tool"), program(*b"\x7fELF and so on"))]));
 }

@@ -68,3 +68,8 @@ pub(crate) fn set_user_timeout(_: &socket2::Socket, _: Duration) -> io::Result<(
 pub(super) fn abstract_address(_: &[u8]) -> io::Result<SocketAddr> {
     Err(io::ErrorKind::Unsupported.into())
 }
+
+/// Makes no reflink, and returns false.
+pub(crate) fn reflink(_: &File, _: &File) -> bool {
+    false
+}

@@ -14,6 +14,7 @@ use rustix::fs::{
 use rustix::io::{Errno, retry_on_intr};
 
 use super::system;
+pub(crate) use super::system::reflink;
 use crate::platform::common::NS_PER_SECOND;
 pub(crate) use crate::platform::common::{FileKind, FileStat, FreeSpace, WRITE_CHUNK_BYTES, bytes_below};
 

@@ -34,6 +34,12 @@ pub(super) fn sync_disk(file: impl AsFd) -> Result<(), Errno> {
     fs::syncfs(file)
 }
 
+/// Makes the empty file `to` a reflink of `from`: both share their blocks until one is changed. Returns false if the
+/// file system cannot do that.
+pub(crate) fn reflink(from: &File, to: &File) -> bool {
+    fs::ioctl_ficlone(to, from).is_ok()
+}
+
 /// Creates a FIFO that only its owner may read and write.
 pub(super) fn make_fifo(parent: BorrowedFd<'_>, name: &[u8]) -> Result<(), Errno> {
     fs::mknodat(parent, name, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0)

@@ -137,6 +137,11 @@ pub(crate) fn set_mode(_: &File, _: u32) -> io::Result<()> {
     Ok(())
 }
 
+/// Makes no reflink, and returns false.
+pub(crate) fn reflink(_: &File, _: &File) -> bool {
+    false
+}
+
 /// Does nothing: a new file inherits the ACL of its directory.
 pub(crate) fn copy_owner(_: &File, _: &File) {}
 

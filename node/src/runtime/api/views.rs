@@ -34,31 +34,31 @@ fn gate(gate: &Gate) -> GateView {
     GateView { gate: gate.name.to_string(), verdict, reason: gate.reason.to_string(), opens_at: gate.opens_at }
 }
 
-fn progress(view: &TransferView) -> TransferProgress {
-    TransferProgress {
-        bytes_done: view.bytes_done,
-        bytes_total: view.bytes_total,
-        bytes_from_seed: view.counts.from_seed,
-        bytes_from_peers: view.counts.from_peers,
-        bytes_from_web_seeds: view.counts.from_web_seeds,
-        bytes_reused: view.bytes_done.saturating_sub(view.counts.useful()),
-        rate_bytes_per_second: view.rate_bytes_per_second,
-    }
-}
-
-/// The current or past download of an artifact, or of the patch that produces the artifact.
-fn transfer(engine: &Engine, artifact: &Digest) -> Option<TransferView> {
-    let step = engine.patch_under_way(artifact).or_else(|| engine.patched_by(artifact));
-    engine.fetch().view(step.map_or(artifact, |step| &step.patch.sha256))
+/// The current or past download of an artifact, or of the patches that produce the artifact.
+fn transfer(engine: &Engine, artifact: &Digest) -> Option<TransferProgress> {
+    let files: Vec<(&Digest, u64)> = match engine.patch_used_for(artifact) {
+        Some(step) => step.chain().map(|step| (&step.patch.sha256, step.patch.length)).collect(),
+        None => vec![(artifact, engine.fetch().view(artifact)?.bytes_total)],
+    };
+    let views: Vec<TransferView> = files.iter().filter_map(|(file, _)| engine.fetch().view(file)).collect();
+    let sum = |bytes: fn(&TransferView) -> u64| views.iter().map(bytes).sum();
+    (!views.is_empty()).then(|| TransferProgress {
+        bytes_done: sum(|view| view.bytes_done),
+        bytes_total: files.iter().map(|(_, length)| length).sum(),
+        bytes_from_seed: sum(|view| view.counts.from_seed),
+        bytes_from_peers: sum(|view| view.counts.from_peers),
+        bytes_from_web_seeds: sum(|view| view.counts.from_web_seeds),
+        bytes_reused: sum(|view| view.bytes_done.saturating_sub(view.counts.useful())),
+        rate_bytes_per_second: sum(|view| view.rate_bytes_per_second),
+    })
 }
 
 /// The download progress of an artifact, as reported to a waiting client.
 pub(crate) fn fetch_progress(engine: &Engine, artifact: &Digest) -> RequestProgress {
     let waiting = engine.waiting_for(artifact);
-    let Some(view) = transfer(engine, artifact) else {
+    let Some(shown) = transfer(engine, artifact) else {
         return RequestProgress { text: waiting, ..RequestProgress::local(ProgressPhase::Waiting, 0, None) };
     };
-    let shown = progress(&view);
     RequestProgress {
         phase: if waiting.is_some() { ProgressPhase::Waiting } else { ProgressPhase::Fetching },
         text: waiting,
@@ -120,7 +120,7 @@ pub(crate) fn reason(engine: &Engine, subscription: &Subscription) -> Option<Str
     if let Some(release) = subscription.wanted()
         && subscription.state() == InstallState::Fetching
         && let waiting = engine.waiting_for(&release.artifact)
-        && let Some(reason) = waiting.or_else(|| engine.patch_under_way(&release.artifact).map(ToString::to_string))
+        && let Some(reason) = waiting.or_else(|| engine.patch_used_for(&release.artifact).map(ToString::to_string))
     {
         return Some(reason);
     }
@@ -157,7 +157,7 @@ pub(crate) fn subscription(engine: &Engine, subscription: &Subscription, explain
         offered: offered.map(|release| release.id.version.to_string()),
         state: subscription.displayed_state(),
         reason: reason(engine, subscription),
-        progress: transfer.as_ref().map(progress),
+        progress: transfer,
         gates: plan.filter(|_| explain).map(|plan| plan.gates.iter().map(gate).collect()),
     }
 }

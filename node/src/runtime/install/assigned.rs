@@ -67,7 +67,7 @@ impl Runtime {
         self.read_then(read, move |runtime, found: Result<AssignedInstall, String>| {
             Box::pin(async move {
                 let found = found.map(|(subscription, recovered)| {
-                    runtime.installs.register_shared(&subscription);
+                    runtime.installs.register_install_dir(&subscription);
                     (spec_of(&subscription), recovered)
                 });
                 let now = runtime.now();

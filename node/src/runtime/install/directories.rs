@@ -21,7 +21,6 @@ use crate::archive::ArchiveError;
 use crate::common::lock::lock;
 use crate::common::tasks::spawn_blocking;
 use crate::config::SubscriptionConfig;
-use crate::engine::install::Shared;
 use crate::engine::io::{
     FailureCause, HoldChange, Input, InstallEffect, InstallResponse, JournalEntry, PatchStep, ProgramFault,
     StepFailure, TreeInspection,
@@ -31,6 +30,7 @@ use crate::platform::mounts;
 use crate::runtime::startup::open::{NodeStorage, wall_clock};
 use crate::runtime::storage::gc::{self, GcJob};
 use crate::runtime::storage::pending_writes::{PendingWrites, WriteError};
+use crate::runtime::transfer::patches::patch_files;
 use crate::store::ArtifactHandle;
 
 mod commands;
@@ -68,8 +68,8 @@ pub(crate) struct InstallWorkers {
     storage: NodeStorage,
     done: mpsc::Sender<Input>,
     keep_releases: u32,
-    /// For each install directory, the settings for data that persists across its releases.
-    shared: BTreeMap<PathBuf, Shared>,
+    /// The configured install directories with their settings, by path.
+    install_dirs: BTreeMap<PathBuf, InstallDir>,
     stop: CancellationToken,
     /// Cancelled when the node must exit for another version of itself.
     replaced: CancellationToken,
@@ -88,6 +88,13 @@ struct WorkerHandle {
     gc_error: Arc<Mutex<Option<String>>>,
 }
 
+/// The install directory of a subscription with its settings, and its path. `None` for a mirror.
+fn install_dir(subscription: &SubscriptionConfig) -> Option<(PathBuf, InstallDir)> {
+    let path = subscription.directory.as_ref()?;
+    let dir = InstallDir::new(path).with_shared(subscription.shared.clone()).with_read_only(subscription.read_only);
+    Some((path.clone(), dir))
+}
+
 impl InstallWorkers {
     /// Creates the set of install workers, without starting any thread yet. The workers send their results to `done`.
     pub(crate) fn new(
@@ -98,10 +105,10 @@ impl InstallWorkers {
         stop: &CancellationToken,
         replaced: &CancellationToken,
     ) -> Self {
-        let shared = subscriptions.iter().filter_map(|s| Some((s.directory.clone()?, s.shared.clone())));
+        let install_dirs = subscriptions.iter().filter_map(install_dir).collect();
         let (storage, done, stop, replaced) = (storage.clone(), done.clone(), stop.clone(), replaced.clone());
-        let (shared, unpacking) = (shared.collect(), Arc::new(Semaphore::new(MAX_UNPACKING)));
-        Self { storage, done, keep_releases, shared, stop, replaced, unpacking, workers: BTreeMap::new() }
+        let unpacking = Arc::new(Semaphore::new(MAX_UNPACKING));
+        Self { storage, done, keep_releases, install_dirs, stop, replaced, unpacking, workers: BTreeMap::new() }
     }
 
     /// The job queue of `directory`. Starts its thread on first use.
@@ -112,11 +119,11 @@ impl InstallWorkers {
         let (steps, queue) = mpsc::channel(QUEUE_CAPACITY);
         let (write_error, abandoned) = (WriteError::default(), Arc::<Mutex<Option<String>>>::default());
         let gc_error = Arc::<Mutex<Option<String>>>::default();
-        let shared = self.shared.get(Path::new(directory)).cloned().unwrap_or_default();
+        let configured = self.install_dirs.get(Path::new(directory)).cloned();
         let worker = InstallWorker {
             storage: self.storage.clone(),
             directory: directory.to_owned(),
-            install_dir: InstallDir::new(Path::new(directory)).with_shared(shared),
+            install_dir: configured.unwrap_or_else(|| InstallDir::new(Path::new(directory))),
             pending: PendingWrites::strict(write_error.clone()),
             abandoned: abandoned.clone(),
             gc_error: gc_error.clone(),
@@ -417,10 +424,10 @@ impl InstallWorker {
             StepFailure { reason, cause: FailureCause::Environment }
         };
         let is_cancelled = || self.stop.is_cancelled() || lock(&self.abandoned).as_deref() == Some(transaction);
-        let patch = self.storage.store.get(&step.patch.sha256);
-        let patch = patch.ok_or_else(|| failure("the patch is not in the store any more".to_owned()))?;
+        let patches = patch_files(step, &self.storage.store).map_err(|error| failure(error.to_string()))?;
+        let (last, before) = patches.split_last().expect("a chain has a patch");
         let _unpacking = self.unpack_permit(&is_cancelled).ok_or_else(|| failure("it was given up".to_owned()))?;
-        let staged = dir.stage_patched(transaction, step, patch.path(), release_dir, &mut || !is_cancelled());
+        let staged = dir.stage_patched(transaction, before, last, &|| !is_cancelled());
         staged.map_err(|error| {
             self.report_no_space(&error);
             if error.missing_bytes().is_some() { error.into_failure() } else { failure(error.to_string()) }

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::Manifest;
-use updraft_protocol::names::{Platform, Product};
+use updraft_protocol::names::Product;
 use updraft_protocol::patch::RecompressionSupport;
 use updraft_protocol::release::Release;
 use updraft_protocol::tuf::RoleName;

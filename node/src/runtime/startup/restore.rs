@@ -188,6 +188,7 @@ pub(crate) fn restore(
         adopt_wait_ms: u64::from(config.adopt_wait_seconds) * 1_000,
         web_seeds: web_seeds.iter().map(ToString::to_string).collect(),
         installs_assigned: config.assigned.is_some() || config.launched_from.is_some(),
+        http: config.http,
         settings: config.settings.clone(),
     };
     let found = RestoredState {

@@ -161,12 +161,13 @@ impl DiskWorker {
                 let Some(artifact) = artifact else { return };
                 drop(spawn_blocking(move || report_lost_pieces(&artifact, have, hash, &done)));
             }
-            StoreEffect::Patch { step, tree } => {
+            StoreEffect::Patch { step, directory } => {
                 let (store, done) = (self.storage.store.clone(), self.done.clone());
                 let is_seed = self.storage.ticket.is_none();
                 let leave_free = if is_seed { LEAVE_FREE_BYTES } else { 0 };
                 drop(spawn_blocking(move || {
-                    let result = patches::rebuild(&step, tree.as_ref(), &store, leave_free, &|| done.is_closed());
+                    let result =
+                        patches::rebuild(&step, directory.as_deref(), &store, leave_free, &|| done.is_closed());
                     let result = result.map(Arc::new).map_err(StepFailure::from);
                     // The channel is closed only while the node stops.
                     let _ = done.blocking_send(Input::Patched { artifact: step.to.artifact, result });

@@ -1,22 +1,20 @@
 //! Rebuilds the artifact of a release that came as a patch. If the release is installed already, its tree is packed
-//! again. Otherwise, the patch is applied to the artifact of an earlier release.
+//! again. Otherwise, the patches are applied to the artifact or the tree of an earlier release.
 
-use std::fs::File;
-use std::io::{self, BufReader, BufWriter, Write};
-use std::path::Path;
-use std::sync::Arc;
+use std::io::{self, BufWriter, Write};
+use std::path::{Path, PathBuf};
 
-use updraft_delta::tree::TemporarySpace;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::Manifest;
 use updraft_protocol::release::Release;
 use updraft_protocol::units::bytes;
 
-use crate::archive::{ArtifactFiles, PatchError, apply_patch};
+use crate::archive::{PatchError, PatchFile, ReleaseFiles, apply_chain, repack};
+use crate::engine::install::release_dir;
 use crate::engine::io::{FailureCause, PatchStep, StepFailure};
 use crate::installer::InstallDir;
 use crate::platform::file::WRITE_CHUNK_BYTES;
-use crate::store::{ArtifactHandle, Store, StoreError};
+use crate::store::{Store, StoreError};
 
 /// The reason why an artifact could not be rebuilt from a patch.
 #[derive(Debug, thiserror::Error)]
@@ -73,58 +71,67 @@ impl From<RebuildError> for StepFailure {
     }
 }
 
-/// Rebuilds a release's artifact from a patch, and puts it in the store. Takes seconds to minutes, and some 100 MiB of
-/// memory. An error leaves the store unchanged. `tree` is the install directory and tree name of the new release, if it
-/// is installed. `leave_free` is the disk space to keep free, in bytes.
+/// The files of the chain of patches that ends with `step`, in the order in which they are applied.
+pub(crate) fn patch_files<'a>(step: &'a PatchStep, store: &Store) -> Result<Vec<PatchFile<'a>>, RebuildError> {
+    let files = step.chain().map(|step| Ok(PatchFile { step, path: stored_path(&step.patch.sha256, store)? }));
+    let mut files = files.collect::<Result<Vec<_>, RebuildError>>()?;
+    files.reverse();
+    Ok(files)
+}
+
+fn stored_path(file: &Digest, store: &Store) -> Result<PathBuf, RebuildError> {
+    let stored = store.get(file).filter(|stored| stored.is_complete()).ok_or(RebuildError::Gone(*file))?;
+    Ok(stored.path().to_owned())
+}
+
+/// Rebuilds a release's artifact from patches, and puts it in the store. Takes seconds to minutes, and some 100 MiB of
+/// memory. An error leaves the store unchanged. `directory` is an install directory that has the tree of the release or
+/// of its base. `leave_free` is the disk space to keep free, in bytes.
 pub(crate) fn rebuild(
     step: &PatchStep,
-    tree: Option<&(String, String)>,
+    directory: Option<&str>,
     store: &Store,
     leave_free: u64,
     is_stopping: &dyn Fn() -> bool,
 ) -> Result<Manifest, RebuildError> {
-    let PatchStep { patch, from, to, .. } = step;
+    let (from, to) = (step.base(), &step.to);
     let free = store.available_bytes()?;
     if to.length > free {
         return Err(RebuildError::Space { needed: to.length, free });
     }
-    if let Some(((directory, name), level)) = tree.zip(patch.level) {
-        let dir = InstallDir::new(Path::new(directory));
-        match put(to, store, is_stopping, |mut out| dir.pack(name, level, &mut out)) {
-            // The tree does not exist yet, or a program changed it.
-            Err(error) if !is_stopping() => tracing::debug!(%error, name, "the installed tree cannot be packed again"),
+    let tree_of = |release: &Release| InstallDir::new(Path::new(directory?)).files(&release_dir(release)).ok();
+    if let Some(files) = tree_of(to) {
+        match put(step, &files, store, is_stopping) {
+            // A program changed the tree.
+            Err(error) if !is_stopping() => tracing::debug!(%error, "the installed tree cannot be packed again"),
             done => return done,
         }
     }
-    let temporary_bytes = patch.temporary_bytes.unwrap_or(0);
-    let needed = [to.length, temporary_bytes, leave_free].into_iter().fold(from.content.length, u64::saturating_add);
+    let needed = [to.length, leave_free].into_iter().fold(from.content.length, u64::saturating_add);
     if needed > free {
         return Err(RebuildError::PatchSpace { needed, free });
     }
-    let held = |artifact: &Digest| -> Result<Arc<ArtifactHandle>, RebuildError> {
-        store.get(artifact).filter(|held| held.is_complete()).ok_or(RebuildError::Gone(*artifact))
+    let temporary = store.temp_parent()?;
+    let old = match stored_path(&from.artifact, store) {
+        Ok(artifact) => ReleaseFiles::unpacked(&artifact, from, &temporary)?,
+        Err(gone) => tree_of(from).ok_or(gone)?,
     };
-    let (old, content) = (held(&from.artifact)?, store.temp_file()?.into_file());
-    let old = ArtifactFiles::read(old.path(), from.format, &from.content, content).map_err(PatchError::from)?;
-    let patch_file = BufReader::new(File::open(held(&patch.sha256)?.path())?);
-    let should_continue = || !is_stopping();
-    let space = TemporarySpace::new(store.temp_file()?.into_file(), temporary_bytes, &should_continue);
-    put(to, store, is_stopping, |mut out| {
-        apply_patch(&old, patch_file, patch.level, to.content.length, &space, &mut out)
-    })
+    let files = apply_chain(old, &patch_files(step, store)?, &temporary, &|| !is_stopping())?;
+    put(step, &files, store, is_stopping)
 }
 
-/// Stores the output of `write`, but only if that output is exactly the artifact of `release`.
+/// Packs `files` and stores the result, but only if that is exactly the artifact to which `step` leads.
 fn put(
-    release: &Release,
+    step: &PatchStep,
+    files: &ReleaseFiles,
     store: &Store,
     is_stopping: &dyn Fn() -> bool,
-    write: impl FnOnce(&mut dyn Write) -> Result<Manifest, PatchError>,
 ) -> Result<Manifest, RebuildError> {
+    let release = &step.to;
     let mut new = store.temp_file()?;
     let out = BoundedWriter { out: new.as_file_mut(), bytes_left: release.length, is_stopping };
     let mut out = BufWriter::with_capacity(WRITE_CHUNK_BYTES, out);
-    let manifest = write(&mut out)?;
+    let manifest = repack(files, step.patch.level, &mut out).map_err(PatchError::from)?;
     out.flush()?;
     drop(out);
     if *manifest.artifact() != release.artifact || Digest::of(&manifest.encode()) != release.manifest.sha256 {

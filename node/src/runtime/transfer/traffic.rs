@@ -27,10 +27,10 @@ pub(crate) fn limits(engine: &Engine) -> LimitsView {
     LimitsView { upload, download, lan_exempt, egress_budget_percent: settings.egress_budget_percent }
 }
 
-/// The number of bytes of an artifact that did not have to be downloaded.
+/// The number of bytes of an artifact that did not have to be downloaded. A chain of patches counts at its last one.
 fn reused_bytes(engine: &Engine, transfer: &Transfer) -> u64 {
-    if let Some(step) = engine.patched_by(&transfer.artifact) {
-        return step.to.length.saturating_sub(step.patch.length);
+    if let Some(step) = engine.chain_ending_with(&transfer.artifact) {
+        return step.to.length.saturating_sub(step.length());
     }
     let fetched = transfer.counts.useful();
     if transfer.active || fetched > 0 { transfer.bytes_done.saturating_sub(fetched) } else { 0 }

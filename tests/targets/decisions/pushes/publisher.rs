@@ -223,6 +223,21 @@ fn a_release_has_a_bounded_number_of_patches() {
 }
 
 #[test]
+fn a_new_release_may_bring_a_patch_back_to_a_listed_one() {
+    let push = |seed: &PushSeed, to: Digest| {
+        let (two, _) = release("app", "2.0.0", b"two");
+        let patch = Patch { from: two.artifact, ..patch(seed, to).0 };
+        seed.forge(Some(&two), &key(), |next| drop(next.targets.insert(patch.path(), patch.to_target())))
+    };
+    is_refused("not what was pushed", |seed| push(seed, Digest::of(b"another")));
+    let seed = PushSeed::new();
+    let view = seed.engine.catalog().expect("a seed has a set");
+    let pushed = push(&seed, view.releases[0].artifact);
+    let validated = updraft_engine::publish::push_rule::validate(&pushed.push, &pushed.file, view, seed.now().wall);
+    assert_eq!(validated.expect("accepted").patches.len(), 1);
+}
+
+#[test]
 fn a_patch_to_a_release_that_is_not_listed_is_refused() {
     is_refused("not what was pushed", |seed| {
         let (patch, _) = patch(seed, Digest::of(b"another"));

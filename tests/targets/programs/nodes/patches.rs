@@ -59,8 +59,8 @@ async fn a_patch_sees_through_gzip_and_the_publisher_learns_that_it_cannot_see_t
     assert!(patch.size_bytes < 75_000, "{patch:?}");
     assert!(published.warnings.iter().any(|text| text.contains("other") && text.contains("zstd")), "{published:?}");
     let saved = published.size_bytes - patch.size_bytes;
-    let is_whole = |status: &StatusView| has_installed(status, "1.1.0") && status.transfer.bytes_reused == saved;
-    until(&cluster.peers[0].node, "1.1.0, whole", is_whole).await;
+    let is_patched = |status: &StatusView| has_installed(status, "1.1.0") && status.transfer.bytes_reused == saved;
+    until(&cluster.peers[0].node, "1.1.0 by patch", is_patched).await;
     assert_eq!(tree(&cluster.peers[0].install_dir.join("current")), tree(&source));
     cluster.stop().await;
 }
@@ -76,10 +76,9 @@ async fn an_update_costs_the_bytes_of_its_patch_and_the_node_is_a_source_of_the_
     let [patch] = &published.patches[..] else { panic!("no patch: {published:?}") };
     assert_eq!(patch.from, "1.0.0");
     assert!(patch.size_bytes < 2_000, "{patch:?}");
-    // The release is installed first, and then its artifact is rebuilt.
     let saved = published.size_bytes - patch.size_bytes;
-    let is_whole = |status: &StatusView| has_installed(status, "1.1.0") && status.transfer.bytes_reused == saved;
-    let updated = until(&cluster.peers[0].node, "1.1.0, whole", is_whole).await;
+    let is_patched = |status: &StatusView| has_installed(status, "1.1.0") && status.transfer.bytes_reused == saved;
+    let updated = until(&cluster.peers[0].node, "1.1.0 by patch", is_patched).await;
     assert_eq!(received(&updated) - before, patch.size_bytes, "{updated:#?}");
     let how = format!("a patch from 1.0.0: {} instead of {}", bytes(patch.size_bytes), bytes(published.size_bytes));
     assert!(updated.subscriptions[0].reason.as_ref().is_some_and(|reason| reason.contains(&how)), "{updated:#?}");
@@ -90,7 +89,10 @@ async fn an_update_costs_the_bytes_of_its_patch_and_the_node_is_a_source_of_the_
     let metrics = || http::get(&cluster.http().to_string(), "/metrics", &[]).text();
     until_found("the patch in the metrics of its release", async || metrics().contains(&metric).then_some(())).await;
 
-    // A new peer requests the release when only this peer is left.
+    let is_packed = |status: &StatusView| status.artifacts.iter().any(|row| row.sha256 == published.sha256);
+    assert!(!is_packed(&updated), "no node has needed the artifact");
+
+    // A new peer requests the release when only this peer is left, which packs it then.
     let config = config(&cluster.scratch().join("newcomer"), NodeRole::Peer, Some(cluster.ticket.clone()));
     let newcomer = start(config).await.expect("it starts");
     let head = head_version(&status(cluster.seed()).await);

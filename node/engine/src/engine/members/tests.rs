@@ -82,6 +82,7 @@ impl Machine {
             adopt_wait_ms: 0,
             web_seeds: Vec::new(),
             installs_assigned: false,
+            http: None,
             settings: LiveSettings::default(),
         };
         let found = RestoredState {

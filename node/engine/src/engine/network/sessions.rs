@@ -274,6 +274,9 @@ impl Engine {
                     // This peer has the manifest, which neighbours may have lacked when it was requested.
                     self.requests.add(manifest, Some(peer));
                 }
+                if let ControlMessage::Announce { artifact, wants: true, .. } = message {
+                    self.note_demand(|release| release.artifact == artifact, now);
+                }
                 let outcome = self.fetch.on_control(peer, message, now.mono_ms);
                 self.apply_outcome(outcome, now);
             }

@@ -44,7 +44,12 @@ impl Engine {
             MetaFile::Evidence { sha256 } => self.catalog.evidence().bytes(&sha256),
             MetaFile::Push(push) => return self.on_push(channel, peer, push, now),
             file if !self.may_have_file(peer, &file) => None,
-            file => return self.push(Effect::RespondFromStore { channel, file }),
+            file => {
+                if let MetaFile::Manifest { sha256 } = file {
+                    self.note_demand(|release| release.manifest.sha256 == sha256, now);
+                }
+                return self.push(Effect::RespondFromStore { channel, file });
+            }
         };
         let response = known.cloned().map_or(MetaResponse::NotFound, MetaResponse::File);
         self.push(SwarmEffect::RespondMeta { channel, response });

@@ -10,10 +10,9 @@ use crate::platform::service;
 use crate::store::state::StateError;
 
 impl InstallWorkers {
-    /// Registers a subscription's `shared` setting, which lists the data that is kept from one release to the next.
-    pub(crate) fn register_shared(&mut self, subscription: &SubscriptionConfig) {
-        let directory = subscription.directory.clone();
-        self.shared.extend(directory.map(|directory| (directory, subscription.shared.clone())));
+    /// Registers the settings of a subscription's install directory.
+    pub(crate) fn register_install_dir(&mut self, subscription: &SubscriptionConfig) {
+        self.install_dirs.extend(super::install_dir(subscription));
     }
 }
 

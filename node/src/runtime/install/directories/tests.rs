@@ -77,7 +77,7 @@ impl Fixture {
             artifact: *manifest.artifact(),
             length: manifest.length(),
             format: ArtifactFormat::TarZst,
-            content: ReleaseContent { sha256: Digest::of(b"content"), length: 100, entries: 3 },
+            content: ReleaseContent { sha256: Digest::of(b"content"), length: 100, entries: 3, files_sha256: None },
             manifest: ManifestRef { sha256: Digest::of(b"manifest"), length: 64 },
             channels: [Channel::stable()].into(),
             min_from: None,

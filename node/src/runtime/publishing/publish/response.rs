@@ -13,7 +13,7 @@ use crate::publisher::PreparedRelease;
 
 fn patch_rows(prepared: &PreparedRelease) -> Vec<PatchRow> {
     let row = |made: &PreparedPatch| PatchRow { from: made.from.to_string(), size_bytes: made.patch.length };
-    prepared.patches.iter().map(row).collect()
+    prepared.patches.iter().filter(|made| made.patch.to == prepared.release.artifact).map(row).collect()
 }
 
 /// Builds the response to a publish request, which began with the metadata `view`.
