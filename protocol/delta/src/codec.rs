@@ -17,6 +17,13 @@ pub(crate) enum StreamCodec {
     ZipDirectory,
 }
 
+/// The sizes of a stream and of its data, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct StreamLengths {
+    pub(crate) compressed: u64,
+    pub(crate) uncompressed: u64,
+}
+
 impl StreamCodec {
     /// The number for the codec in a patch. Never 0.
     pub(crate) fn number(self) -> u64 {
@@ -42,6 +49,12 @@ impl StreamCodec {
                 settings.variants().map(Self::Lzma2).find(|codec| codec.number() == number)
             }
         }
+    }
+
+    /// Minimum size of the uncompressed data of a stream, in bytes. Each stream takes time to start, milliseconds for xz.
+    /// Without a minimum, a patch of a few hundred bytes could start a million of them.
+    pub(crate) fn min_data_bytes(self) -> u64 {
+        if matches!(self, Self::Lzma2(_)) { 1024 } else { 32 }
     }
 
     pub(crate) fn decompress(self, input: &mut dyn Read, out: &mut dyn Write) -> io::Result<()> {
@@ -90,20 +103,22 @@ impl Lzma2Settings {
         Ok(filters)
     }
 
-    /// Returns the compressed length of the stream at the start of `input`.
-    pub(crate) fn decompress(self, input: &mut dyn Read, out: &mut dyn Write) -> io::Result<u64> {
-        run_lzma(Lzma::new_raw_decoder(&self.filters()?)?, input, out)
+    /// Decompresses the stream at the start of `input`.
+    pub(crate) fn decompress(self, input: &mut dyn Read, out: &mut dyn Write) -> io::Result<StreamLengths> {
+        let mut decoder = Lzma::new_raw_decoder(&self.filters()?)?;
+        run_lzma(&mut decoder, input, out)?;
+        Ok(StreamLengths { compressed: decoder.total_in(), uncompressed: decoder.total_out() })
     }
 
     /// Compresses the `length` bytes of `data`. Fails if that would take too much memory.
     pub(crate) fn recompress(self, data: &mut dyn Read, length: u64, out: &mut dyn Write) -> io::Result<()> {
         require(length.min(self.dictionary_bytes().into()) <= Self::MAX_INDEXED_BYTES)?;
-        run_lzma(Lzma::new_raw_encoder(&self.filters()?)?, data, out).map(drop)
+        run_lzma(&mut Lzma::new_raw_encoder(&self.filters()?)?, data, out)
     }
 }
 
-/// Runs an encoder or a decoder to the end of its stream. Returns the number of bytes that it took from `input`.
-fn run_lzma(mut lzma: Lzma, input: &mut dyn Read, out: &mut dyn Write) -> io::Result<u64> {
+/// Runs an encoder or a decoder to the end of its stream.
+fn run_lzma(lzma: &mut Lzma, input: &mut dyn Read, out: &mut dyn Write) -> io::Result<()> {
     let (mut input, mut output) = (BufReader::new(input), Vec::with_capacity(64 << 10));
     loop {
         let (bytes, before) = (input.fill_buf()?, lzma.total_in());
@@ -114,7 +129,7 @@ fn run_lzma(mut lzma: Lzma, input: &mut dyn Read, out: &mut dyn Write) -> io::Re
         output.clear();
         match status {
             Status::Ok => {}
-            Status::StreamEnd => return Ok(lzma.total_in()),
+            Status::StreamEnd => return Ok(()),
             // The input has ended too early.
             Status::GetCheck | Status::MemNeeded => return Err(INVALID.into()),
         }

@@ -20,7 +20,7 @@ use std::io;
 
 pub(crate) use corrections::{recompress, write_block_corrections, write_token_corrections};
 pub(crate) use predictor::MatcherPreset;
-pub(crate) use reader::{compressed_length, inflate};
+pub(crate) use reader::{inflate, stream_lengths};
 
 /// Maximum distance of a match, in bytes.
 const WINDOW_BYTES: usize = 32 << 10;

@@ -2,6 +2,7 @@
 //! them.
 
 mod compressed;
+mod deflate;
 mod formats;
 mod programs;
 mod regions;

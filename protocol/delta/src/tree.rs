@@ -369,7 +369,7 @@ fn hashes(tree: SourceTree<'_>) -> io::Result<FileHashes> {
 
 /// Applies a patch to `old`, and passes the resulting tree to `new`.
 ///
-/// Needs less than 64 MiB of memory beside the lists of files, and up to 140 MiB more to recompress xz. Unchanged files
+/// Needs less than 64 MiB of memory beside the lists of files, and up to 160 MiB more to recompress streams. Unchanged files
 /// are neither read nor verified. So a successful result is right only if `old` has the content from which the patch was
 /// created.
 ///

@@ -3,11 +3,15 @@
 #![allow(clippy::cast_possible_truncation, reason = "the crate of `programs` allows it")]
 
 use std::alloc::System;
-use std::io::{self, Cursor};
+use std::io::{self, Cursor, Write};
 use std::sync::{Mutex, PoisonError};
 
 use cap::Cap;
-use updraft_delta::tree::{self, EntryKind, ReadSeek, SourceTree, TemporarySpace, TreeEntry, TreeSink};
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use updraft_delta::tree::{
+    self, CreateLimits, EntryKind, ReadSeek, SourceTree, TemporarySpace, TreeDiff, TreeEntry, TreeSink,
+};
 
 #[path = "../src/tests/programs.rs"]
 mod programs;
@@ -104,6 +108,24 @@ fn nearly_empty_content_needs_no_more_memory_than_other() {
     new[3 << 20..][..4096].copy_from_slice(&(0..4096).map(|seed| noise(seed) as u8).collect::<Vec<_>>());
     let patch = with_memory(20 * old.len(), || create(&old, &new));
     assert!(is_accepted(&old, &patch, &new));
+}
+
+#[test]
+fn recompressing_needs_less_memory_than_the_data_has() {
+    const DATA_BYTES: usize = 20 << 20;
+    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
+    encoder.write_all(&vec![7; DATA_BYTES]).expect("memory");
+    let new = encoder.finish().expect("memory");
+    let space = || TemporarySpace::new(tempfile::tempfile().expect("a file"), u64::MAX, &|| true);
+    let limits = CreateLimits::with_threads(1);
+    let made =
+        with_tree(&[], |old| with_tree(&new, |new| TreeDiff::new(old, new)?.create_recompressing(limits, &space())));
+    let patch = made.expect("a patch").bytes.expect("a stream");
+    let mut expected = Expected(&new);
+    let apply = || with_tree(&[], |old| tree::apply(old, Cursor::new(patch), &mut expected, &space()));
+    with_memory(16 << 20, apply).expect("a valid patch");
+    assert!(expected.0.is_empty());
 }
 
 /// Nearly as many copies and regions as the format allows. The new content is made of 16 bytes from here and there.

@@ -9,12 +9,13 @@ use super::{
     BlockKind, CodedSymbol, DeflateBlock, DeflateToken, DynamicHeader, END_OF_BLOCK, FIRST_DISTANCE, INVALID,
     MAX_BLOCK_TOKENS, RUN_CODE_ORDER, SYMBOLS, WINDOW_BYTES, canonical_codes, require,
 };
+use crate::codec::StreamLengths;
 
-/// Returns the number of bytes of the stream at the start of `input`. Fails if there is no stream that can be repeated.
-pub(crate) fn compressed_length(input: &mut dyn Read) -> io::Result<u64> {
+/// Measures the stream at the start of `input`. Fails if there is no stream that can be repeated.
+pub(crate) fn stream_lengths(input: &mut dyn Read) -> io::Result<StreamLengths> {
     let mut reader = BlockReader::new(input);
     while reader.next_block()?.is_some() {}
-    Ok(reader.bytes_read - u64::from(reader.bit_count / 8))
+    Ok(StreamLengths { compressed: reader.bytes_read - u64::from(reader.bit_count / 8), uncompressed: reader.position })
 }
 
 /// Writes the uncompressed data of the stream at the start of `input`.

@@ -4,10 +4,10 @@
 //! it, gzip by Go, by libdeflate and by `gzip -1`, zlib with fixed codes, and xz. `patch` is between them, and never
 //! changes.
 
-use std::io::{Cursor, Read, Write};
+use std::io::{self, Cursor, ErrorKind, Read, Write};
 
 use flate2::Compression;
-use flate2::write::{DeflateEncoder, GzEncoder};
+use flate2::write::GzEncoder;
 use liblzma::read::XzEncoder;
 use liblzma::stream::{Check, Filters, LzmaOptions, Stream};
 use proptest::prelude::*;
@@ -15,11 +15,11 @@ use proptest::prelude::*;
 use super::programs::{Architecture, Program, noise};
 use super::trees::{Files, Received, random_bytes};
 use crate::DeltaError;
-use crate::deflate::{self, MatcherPreset};
-use crate::header::ImageHeader;
+use crate::codec::{Lzma2Settings, StreamCodec};
+use crate::header::{ImageHeader, write_varint};
 use crate::tree::{self, CreateLimits, RecompressingPatch, TemporarySpace, TreeDiff};
 
-const OLD: &[u8] = include_bytes!("../../tests/vectors/old");
+pub(super) const OLD: &[u8] = include_bytes!("../../tests/vectors/old");
 const NEW: &[u8] = include_bytes!("../../tests/vectors/new");
 const PATCH: &[u8] = include_bytes!("../../tests/vectors/patch");
 
@@ -47,18 +47,24 @@ fn apply(old: &Files, patch: &[u8], space: &TemporarySpace<'_>) -> Result<Files,
     Ok(received.files)
 }
 
+fn io_error(result: Result<Files, DeltaError>) -> Option<ErrorKind> {
+    let (DeltaError::Read(error) | DeltaError::Write(error)) = result.err()? else { return None };
+    Some(error.kind())
+}
+
 /// Checks that a patch restores the new tree, in exactly the space that it states. Returns its size.
 fn checked_size(old: &Files, new: &Files) -> usize {
     let RecompressingPatch { bytes, temporary_bytes, .. } = create(old, new);
     let patch = bytes.expect("a stream has changed");
     assert!(apply(old, &patch, &space(temporary_bytes)).expect("a valid patch") == *new, "another tree");
-    assert!(apply(old, &patch, &space(temporary_bytes - 1)).is_err(), "it exceeds its space");
+    assert_eq!(io_error(apply(old, &patch, &space(temporary_bytes - 1))), Some(ErrorKind::QuotaExceeded));
     patch.len()
 }
 
 /// Words in random order, and in version 1 a new line near the start.
-fn text(length: usize, version: usize) -> Vec<u8> {
-    let words = (0..).flat_map(|seed| format!("{:x} ", noise(noise(seed) % 3000)).into_bytes());
+pub(super) fn text(length: usize, version: usize) -> Vec<u8> {
+    let word = |number: u32| (0..8).map(move |digit| b"0123456789abcdef"[(number >> (4 * digit)) as usize % 16]);
+    let words = (0..).flat_map(|seed| word(noise(noise(seed) % 3000)).chain(*b" "));
     let mut text: Vec<u8> = words.take(length).collect();
     text.splice(100..100, b"a new line\n".repeat(version));
     text
@@ -80,20 +86,6 @@ fn xz(data: &[u8], options: &LzmaOptions) -> Vec<u8> {
 #[test]
 fn a_recorded_patch_still_applies() {
     assert!(apply(&one_file(OLD), PATCH, &space(1 << 20)).expect("a valid patch") == one_file(NEW));
-}
-
-/// The recorded patch uses only some presets.
-#[test]
-fn the_predictions_of_each_preset_never_change() {
-    let go_stream =
-        &OLD[OLD.windows(10).position(|bytes| bytes == b"\x1f\x8b\x08\0\0\0\0\0\0\xff").expect("Go's") + 10..];
-    let mut hash = blake3::Hasher::new();
-    let mut data = Vec::new();
-    deflate::inflate(&mut &*go_stream, &mut data).expect("a stream");
-    for preset in MatcherPreset::all() {
-        deflate::write_token_corrections(&mut &*go_stream, &mut &*data, preset, &mut hash).expect("a stream");
-    }
-    assert_eq!(&hash.finalize().to_hex()[..16], "239a814eab20655c");
 }
 
 #[test]
@@ -138,10 +130,13 @@ fn a_new_package_is_made_from_the_older_one_that_stays() {
 
 #[test]
 fn programs_in_a_compressed_archive_are_patched_as_programs() {
-    let program = || Program::new(Architecture::X86, 1500);
-    let archive = |program: Program| one_file(&gzip(&[&b"a header"[..], &program.file(), b"more"].concat(), 0));
-    let size = checked_size(&archive(program()), &archive(program().with_longer(3)));
-    assert!(size < 900, "{size} bytes");
+    let program = || Program::new(Architecture::X86, 1000);
+    // Without their first byte, the files are no programs.
+    let [size, as_plain_bytes] = [0, 1].map(|first| {
+        let archive = |file: Vec<u8>| one_file(&gzip(&[b"a header", &file[first..], b"more"].concat(), 0));
+        checked_size(&archive(program().file()), &archive(program().with_longer(3).file()))
+    });
+    assert!(size < 900 && size < as_plain_bytes * 2 / 3, "{size} bytes, or {as_plain_bytes} as plain bytes");
 }
 
 #[test]
@@ -167,7 +162,7 @@ fn files_that_cannot_be_recompressed_are_named() {
 #[test]
 fn cancelled_work_ends() {
     let space = TemporarySpace::new(Cursor::new(Vec::new()), u64::MAX, &|| false);
-    assert!(apply(&one_file(OLD), PATCH, &space).is_err());
+    assert_eq!(io_error(apply(&one_file(OLD), PATCH, &space)), Some(ErrorKind::Other));
 }
 
 /// Splits a patch into its parameters and what follows them.
@@ -177,65 +172,84 @@ fn split(patch: &[u8]) -> (Vec<u8>, &[u8]) {
     (super::patched(&[], &patch[HEAD_BYTES..]).expect("parameters"), &rest[length..])
 }
 
-fn mutations() -> impl Strategy<Value = Vec<(prop::sample::Index, u8)>> {
+/// The images of a patch from no files to `files`: both kinds of corrections, and the decompressed files.
+fn images_of(files: Vec<Vec<u8>>) -> Vec<u8> {
+    let new = files.into_iter().fold(Files::default(), |tree, content| tree.add("file", 1, content));
+    let plain = no_corrections().with_tree(|old| new.with_tree(|new| tree::create(old, new, 1))).expect("a patch");
+    plain[4..].to_vec()
+}
+
+/// An old tree without files, as the images of a patch see it.
+fn no_corrections() -> Files {
+    Files::default().add_without_metadata(vec![]).add_without_metadata(vec![])
+}
+
+/// Applies a patch with a wrong hash. Its one new file is a stream of `codec` with `length` zeros as its data.
+fn apply_forged(codec: u64, length: u64, block_corrections: &[u8]) -> Result<Files, DeltaError> {
+    let data = vec![0; length as usize];
+    let mut stream = Vec::new();
+    // The announced length is right, if the codec takes this data.
+    let _ = match StreamCodec::from_number(codec) {
+        Some(StreamCodec::Lzma2(settings)) => settings.recompress(&mut &*data, length, &mut stream),
+        Some(StreamCodec::Deflate(Some(preset))) => {
+            crate::deflate::recompress(&mut &*data, preset, &mut &[0][..], &mut &*block_corrections, &mut stream)
+        }
+        _ => Ok(()),
+    };
+    let mut new_files = Vec::new();
+    for number in [1, stream.len() as u64, codec, 0, length, 0, 0] {
+        write_varint(&mut new_files, number);
+    }
+    let parameters = [&[0, 0, 0, new_files.len() as u8], &new_files[..]].concat();
+    let images = images_of(vec![vec![0], block_corrections.to_vec(), data]);
+    apply(
+        &Files::default(),
+        &[&PATCH[..HEAD_BYTES], &super::create(&[], &parameters), &images].concat(),
+        &space(1 << 20),
+    )
+}
+
+/// A patch of a few hundred bytes could otherwise start liblzma a million times.
+#[test]
+fn a_patch_cannot_recompress_tiny_streams() {
+    for (codec, min_length) in [(3, 32), (44, 1024)] {
+        assert!(matches!(apply_forged(codec, min_length, &[5]), Err(DeltaError::HashMismatch)));
+        assert!(matches!(apply_forged(codec, min_length - 1, &[5]), Err(DeltaError::Damaged(_))));
+    }
+}
+
+#[test]
+fn a_tiny_xz_stream_stays_compressed_beside_a_longer_one() {
+    let options = LzmaOptions::new_preset(0).expect("a preset");
+    let [old, new] = [0, 1]
+        .map(|version| one_file(&[xz(&text(500, version), &options), xz(&text(20_000, version), &options)].concat()));
+    assert!(checked_size(&old, &new) < 1200);
+    assert!(create(&old, &new).opaque_files.is_empty());
+}
+
+#[test]
+fn wrong_corrections_are_damage_and_no_error_of_the_disk() {
+    let (unknown_kind, without_last_block) = ([7], [1, 1]);
+    assert!(matches!(apply_forged(3, 100, &unknown_kind), Err(DeltaError::Damaged(_))));
+    assert!(matches!(apply_forged(3, 100, &without_last_block), Err(DeltaError::Damaged(_))));
+}
+
+#[test]
+fn xz_that_needs_too_much_memory_is_refused() {
+    let (dictionary_64_mib, dictionary_96_mib) = (28, 29);
+    assert_eq!(StreamCodec::from_number(32 * (1 + dictionary_96_mib)), None);
+    let settings = Lzma2Settings::new(dictionary_64_mib).expect("as xz -9");
+    let refused = settings.recompress(&mut io::empty(), (8 << 20) + 1, &mut io::sink()).expect_err("too long");
+    assert_eq!(refused.kind(), ErrorKind::InvalidData);
+}
+
+pub(super) fn mutations() -> impl Strategy<Value = Vec<(prop::sample::Index, u8)>> {
     prop::collection::vec((any::<prop::sample::Index>(), prop_oneof![0..4u8, any::<u8>()]), 1..4)
 }
 
-fn mutate(bytes: &mut [u8], mutations: &[(prop::sample::Index, u8)]) {
+pub(super) fn mutate(bytes: &mut [u8], mutations: &[(prop::sample::Index, u8)]) {
     for (at, value) in mutations {
         *at.get_mut(bytes) = *value;
-    }
-}
-
-/// A stream of several blocks and kinds.
-fn stream() -> impl Strategy<Value = Vec<u8>> {
-    (prop::collection::vec((101..3000usize, any::<bool>()), 0..4), 0..10u32).prop_map(|(parts, level)| {
-        let mut encoder = DeflateEncoder::new(Vec::new(), Compression::new(level));
-        for (length, is_text) in parts {
-            encoder.write_all(&if is_text { text(length, 0) } else { vec![7; length] }).expect("memory");
-            encoder.flush().expect("memory");
-        }
-        encoder.finish().expect("memory")
-    })
-}
-
-/// The data of a stream, and both kinds of corrections.
-fn take_apart(stream: &[u8], preset: MatcherPreset) -> [Vec<u8>; 3] {
-    let [mut data, mut tokens, mut blocks] = [Vec::new(), Vec::new(), Vec::new()];
-    deflate::inflate(&mut &*stream, &mut data).expect("a stream");
-    deflate::write_token_corrections(&mut &*stream, &mut &*data, preset, &mut tokens).expect("a stream");
-    deflate::write_block_corrections(&mut &*stream, &mut blocks).expect("a stream");
-    [data, tokens, blocks]
-}
-
-fn recompress([data, tokens, blocks]: &[Vec<u8>; 3], preset: MatcherPreset) -> std::io::Result<Vec<u8>> {
-    let mut stream = Vec::new();
-    deflate::recompress(&mut &**data, preset, &mut &**tokens, &mut &**blocks, &mut stream).map(|()| stream)
-}
-
-fn preset() -> impl Strategy<Value = MatcherPreset> {
-    prop::sample::select(MatcherPreset::all().collect::<Vec<_>>())
-}
-
-proptest! {
-    /// Mutations make streams that no compressor writes.
-    #[test]
-    fn every_stream_that_is_accepted_comes_back(stream in stream(), preset in preset(), mutations in mutations()) {
-        prop_assert_eq!(deflate::compressed_length(&mut &*stream).ok(), Some(stream.len() as u64));
-        let mut mutated = stream.clone();
-        mutate(&mut mutated, &mutations);
-        for stream in [stream, mutated] {
-            if let Ok(length) = deflate::compressed_length(&mut &*stream) {
-                prop_assert_eq!(&recompress(&take_apart(&stream, preset), preset)?, &stream[..length as usize]);
-            }
-        }
-    }
-
-    #[test]
-    fn hostile_corrections_never_panic(stream in stream(), preset in preset(), part in 1..3usize, mutations in mutations()) {
-        let mut parts = take_apart(&stream, preset);
-        mutate(&mut parts[part], &mutations);
-        let _ = recompress(&parts, preset);
     }
 }
 
@@ -260,15 +274,12 @@ proptest! {
         static HONEST: std::sync::LazyLock<Vec<u8>> =
             std::sync::LazyLock::new(|| create(&Files::default(), &one_file(NEW)).bytes.expect("streams"));
         let images = split(&HONEST).1;
-        // The images are a plain patch, from two empty files of corrections.
-        let old = Files::default().add_without_metadata(vec![]).add_without_metadata(vec![]);
-        let mut files = apply(&old, &[b"udt\x03", images].concat(), &space(0)).expect("a plain patch").into_contents();
+        let plain = [b"udt\x03", images].concat();
+        let mut files = apply(&no_corrections(), &plain, &space(0)).expect("a plain patch").into_contents();
         mutate(&mut files[file], &mutations);
         let length = files[file].len();
         files[file].truncate(cut.map_or(length, |cut| 1 + cut.index(length)));
-        let new = files.into_iter().fold(Files::default(), |tree, content| tree.add("file", 1, content));
-        let plain = old.with_tree(|old| new.with_tree(|new| tree::create(old, new, 1))).expect("a patch");
-        let patch = [&HONEST[..HONEST.len() - images.len()], &plain[4..]].concat();
+        let patch = [&HONEST[..HONEST.len() - images.len()], &images_of(files)].concat();
         if let Ok(files) = apply(&Files::default(), &patch, &space(1 << 20)) {
             prop_assert!(files == one_file(NEW));
         }

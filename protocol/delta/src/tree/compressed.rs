@@ -146,6 +146,7 @@ impl<'a, 't> DecompressedTree<'a, 't> {
                 deflate::write_token_corrections(&mut compressed, &mut data, preset, &mut &*tokens)?;
                 deflate::write_block_corrections(&mut read_range(&mut *input, range.clone())?, &mut &*blocks)?;
             }
+            require(data.length() - start >= codec.min_data_bytes())?;
             spans.push(StreamSpan { codec: *codec, range: start - file_start..data.length() - file_start });
             position = range.end;
         }

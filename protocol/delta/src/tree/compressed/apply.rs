@@ -21,6 +21,24 @@ pub(in crate::tree) fn apply(
     new: &mut dyn TreeSink,
     space: &TemporarySpace<'_>,
 ) -> Result<(), DeltaError> {
+    // Recompression runs inside a sink, so its errors look like those of a disk. Errors of the caller have a payload.
+    let is_bare = |error: &io::Error, kind| error.kind() == kind && error.get_ref().is_none();
+    apply_passes(old, patch, new, space).map_err(|error| match &error {
+        DeltaError::Read(cause) | DeltaError::Write(cause) if is_bare(cause, INVALID) => WRONG_STREAMS,
+        DeltaError::Write(cause) if is_bare(cause, io::ErrorKind::UnexpectedEof) => WRONG_STREAMS,
+        _ => error,
+    })
+}
+
+const WRONG_STREAMS: DeltaError =
+    DeltaError::Damaged("its recompression parameters or corrections do not fit the files");
+
+fn apply_passes(
+    old: SourceTree<'_>,
+    patch: &mut dyn ReadSeek,
+    new: &mut dyn TreeSink,
+    space: &TemporarySpace<'_>,
+) -> Result<(), DeltaError> {
     let mut expected_hash = [0; blake3::OUT_LEN];
     patch.read_exact(&mut expected_hash)?;
     let parameters = read_table(&[], patch, MAX_PARAMETER_BYTES)?;
@@ -93,6 +111,7 @@ impl<'a> RecompressionPass<'a> {
         let mut position = 0;
         for StreamSpan { codec, range } in read_spans(&mut self.parameters, length)? {
             space.check_cancelled()?;
+            require(range.end - range.start >= codec.min_data_bytes())?;
             copy_range(file, position..range.start, out)?;
             position = range.end;
             let data = &mut read_range(file, range.clone())?;

@@ -7,7 +7,7 @@ use std::io::{self, Read};
 use std::ops::Range;
 
 use super::{StreamSpan, read_range};
-use crate::codec::{Lzma2Settings, StreamCodec, convert_zip_directory, little_endian};
+use crate::codec::{Lzma2Settings, StreamCodec, StreamLengths, convert_zip_directory, little_endian};
 use crate::deflate;
 use crate::header::read_varint;
 use crate::tree::ReadSeek;
@@ -87,16 +87,20 @@ impl FoundStreams {
         end
     }
 
-    /// Adds the stream at the start of `range`, if there is one. Returns its end.
+    /// Adds the stream at the start of `range`, if there is one and it is long enough. Returns its end.
     fn add(&mut self, file: &mut dyn ReadSeek, codec: StreamCodec, range: Range<u64>) -> Option<u64> {
         let input = &mut read_range(file, range.clone()).ok()?;
-        let length = match codec {
-            StreamCodec::Deflate(_) => deflate::compressed_length(input),
+        let lengths = match codec {
+            StreamCodec::Deflate(_) => deflate::stream_lengths(input),
             StreamCodec::Lzma2(settings) => settings.decompress(input, &mut io::sink()),
-            StreamCodec::ZipDirectory => convert_zip_directory(input, &mut io::sink(), false),
+            StreamCodec::ZipDirectory => convert_zip_directory(input, &mut io::sink(), false)
+                .map(|length| StreamLengths { compressed: length, uncompressed: length }),
         };
-        let end = range.start + length.ok().filter(|&length| length >= MIN_STREAM_BYTES)?;
-        self.streams.push(StreamSpan { codec, range: range.start..end });
+        let lengths = lengths.ok().filter(|lengths| lengths.compressed >= MIN_STREAM_BYTES)?;
+        let end = range.start + lengths.compressed;
+        if lengths.uncompressed >= codec.min_data_bytes() {
+            self.streams.push(StreamSpan { codec, range: range.start..end });
+        }
         Some(end)
     }
 
