@@ -206,15 +206,36 @@ impl Channel {
     }
 }
 
+/// The format in the platform of a Compose application: `linux-x86_64-compose`.
+const COMPOSE_SUFFIX: &str = "-compose";
+
 impl Platform {
     /// The platform of releases that run everywhere.
     pub fn any() -> Self {
         Self("any".to_owned())
     }
 
+    /// The platform of Compose applications for this system and processor, and of the machines that run them.
+    #[must_use]
+    pub fn with_compose(&self) -> Self {
+        format!("{}{COMPOSE_SUFFIX}", self.0.trim_end_matches(COMPOSE_SUFFIX)).parse().unwrap_or_else(|_| self.clone())
+    }
+
+    /// Whether releases for this platform are Compose applications.
+    pub fn is_compose(&self) -> bool {
+        self.0.ends_with(COMPOSE_SUFFIX)
+    }
+
     /// Whether a release for `self` runs on a node of platform `node`.
     pub fn runs_on(&self, node: &Self) -> bool {
-        self.0 == "any" || self == node
+        self.rank_on(node).is_some()
+    }
+
+    /// The rank of a build for `self` on a node of platform `node`, which takes the build with the lowest. `None` if
+    /// the build does not run there. A machine with a container engine runs native builds, too.
+    pub fn rank_on(&self, node: &Self) -> Option<usize> {
+        let native = node.0.strip_suffix(COMPOSE_SUFFIX).unwrap_or(&node.0);
+        [node.as_str(), native, "any"].iter().position(|name| *name == self.0)
     }
 }
 
@@ -331,6 +352,15 @@ pub fn explain_order(older: &Version, newer: &Version) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_machine_with_an_engine_takes_compose_builds_and_it_prefers_them() {
+        let [native, other] = ["linux-x86_64", "linux-aarch64"].map(|name| name.parse::<Platform>().expect("a name"));
+        let builds = [native.with_compose(), native.clone(), Platform::any(), other.with_compose(), other];
+        let ranks = |node: &Platform| builds.each_ref().map(|build| build.rank_on(node));
+        assert_eq!(ranks(&native.with_compose()), [Some(0), Some(1), Some(2), None, None]);
+        assert_eq!(ranks(&native), [None, Some(0), Some(2), None, None]);
+    }
 
     #[test]
     fn names_that_some_system_misreads_are_refused() {

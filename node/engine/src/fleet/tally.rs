@@ -242,7 +242,7 @@ impl ChannelRules {
             return builds().find(|(_, build)| Some(build.artifact) == reported).or_else(|| builds().next());
         };
         let compatible = builds().filter(|(_, build)| build.id.platform.runs_on(platform));
-        compatible.min_by_key(|(_, build)| build.id.platform != *platform)
+        compatible.min_by_key(|(_, build)| build.id.platform.rank_on(platform))
     }
 
     /// A machine's rollout percentile for the offer with this `index`.

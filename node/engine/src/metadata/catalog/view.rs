@@ -173,12 +173,8 @@ impl CatalogView {
     /// a build for `any`.
     pub fn release(&self, product: &Product, version: &semver::Version, platform: &Platform) -> Option<&Arc<Release>> {
         let releases = self.releases_of(product).iter().filter(|release| release.id.version == *version);
-        let mut compatible = releases.filter(|release| release.id.platform.runs_on(platform));
-        let first = compatible.next()?;
-        if first.id.platform == *platform {
-            return Some(first);
-        }
-        Some(compatible.find(|release| release.id.platform == *platform).unwrap_or(first))
+        let compatible = releases.filter(|release| release.id.platform.runs_on(platform));
+        compatible.min_by_key(|release| release.id.platform.rank_on(platform))
     }
 
     /// The release that has this artifact.
