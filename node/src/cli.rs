@@ -18,6 +18,7 @@ mod api;
 mod attributes;
 mod ceremony;
 mod channel;
+mod compose;
 mod config;
 mod dashboard;
 mod demo;
@@ -198,6 +199,8 @@ pub(crate) enum CliCommand {
     History(history::HistoryArgs),
     /// Supervise a self-updating node, and roll it back if it fails to start
     Launch(launch::LaunchArgs),
+    /// Run an assigned Compose application (for the services of the package)
+    Compose(compose::ComposeArgs),
     /// Show or follow the node's events
     Events(events::EventsArgs),
     /// Generate, list, export, rotate and revoke signing keys
@@ -301,6 +304,7 @@ fn dispatch(cli: Cli, output: &mut Output) -> Result<ExitCode, CommandError> {
         CliCommand::Hold(args) => install::hold(args, &global, output),
         CliCommand::Unhold(args) => install::unhold(args, &global, output),
         CliCommand::Launch(args) => launch::run(&args, &global, output),
+        CliCommand::Compose(args) => compose::run(args),
         CliCommand::History(args) => history::run(&args, &args.join.connect(global)?, output),
         CliCommand::Events(args) => events::run(&args, &global, output),
         CliCommand::Key(command) => key::run(command, &global, output),

@@ -91,6 +91,16 @@ impl FromStr for NodeRole {
     }
 }
 
+/// The engine that runs the Compose applications of a machine.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum ContainerEngine {
+    Docker,
+    /// Podman without root
+    Podman,
+}
+
 /// The complete, validated settings of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeConfig {
@@ -112,6 +122,7 @@ pub struct NodeConfig {
     pub platform: Platform,
     pub subscriptions: Vec<SubscriptionConfig>,
     pub assigned: Option<AssignedTemplate>,
+    pub containers: Option<ContainerEngine>,
     /// The node's own install directory, if `updraft launch` runs it.
     pub launched_from: Option<PathBuf>,
     pub adopt_wait_seconds: u32,
@@ -191,6 +202,11 @@ impl NodeConfig {
     pub fn new(data_dir: &Path, role: NodeRole) -> Result<Self, ConfigError> {
         let settings = ConfigLayer { role: Some(role), ..ConfigLayer::default() };
         Ok(merge(data_dir.to_owned(), ConfigLayer::default(), settings)?.config)
+    }
+
+    /// The platform whose builds the node takes for assigned products, and which it reports to the seed.
+    pub(crate) fn assigned_platform(&self) -> Platform {
+        if self.containers.is_some() { self.platform.with_compose() } else { self.platform.clone() }
     }
 }
 
@@ -297,6 +313,7 @@ fn resolve(
         notify: pick!(notify, Vec::new()),
         subscriptions: pick!(subscriptions, Vec::new()),
         assigned: pick!(assigned),
+        containers: pick!(containers),
         launched_from: std::env::var_os(INSTALL_DIR_ENV).map(PathBuf::from),
     })
 }

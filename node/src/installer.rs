@@ -7,6 +7,7 @@
 //! <dir>/current -> releases/<version>-<hash8>
 //! <dir>/staging/<transaction>/        an unpacking in progress, on the same file system
 //! <dir>/step                          the script that the step unit runs
+//! <dir>/machine.json                  the machine's name and labels, for a Compose application
 //! <dir>/kept/<version>-<hash8>/       files that were written into a removed release
 //! ```
 //!
@@ -15,6 +16,7 @@
 
 mod activation;
 pub(crate) mod collect;
+mod compose;
 mod contents;
 mod health;
 mod http;

@@ -8,6 +8,7 @@ mod archive;
 mod cli;
 mod common;
 mod config;
+mod containers;
 pub mod control;
 mod doctor;
 mod gateway;
@@ -32,7 +33,9 @@ pub use archive::{
 pub use cli::{description, main};
 pub use common::atomic::steps;
 pub use config::address::{check_dialable, check_listen, parse_socket_or_off};
-pub use config::{ConfigError, EffectiveConfig, NodeConfig, NodeRole, SubscriptionConfig, this_platform};
+pub use config::{
+    ConfigError, ContainerEngine, EffectiveConfig, NodeConfig, NodeRole, SubscriptionConfig, this_platform,
+};
 pub use gateway::files::decode_path;
 pub use gateway::{UpdateQuery, range};
 pub use installer::InstallDir;

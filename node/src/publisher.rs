@@ -35,7 +35,9 @@ use crate::store::{Store, StoreError};
 
 mod artifact;
 pub(crate) mod ceremony;
+pub(crate) mod compose;
 mod foreign;
+mod images;
 pub(crate) mod keys;
 pub(crate) mod members_keys;
 mod patches;

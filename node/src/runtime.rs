@@ -343,6 +343,11 @@ impl Runtime {
                 if let InstallEffect::Discard { transaction } = &effect {
                     self.installs.abandon(&directory, transaction);
                 }
+                if matches!(effect, InstallEffect::Activate { .. }) && self.config.containers.is_some() {
+                    let settings = self.engine.settings();
+                    let job = InstallJob::DescribeMachine(settings.name.clone(), settings.labels.clone());
+                    self.install_step(&directory, job).await;
+                }
                 self.install_step(&directory, InstallJob::Install(effect)).await;
             }
             Effect::Subscribe { product, channel } => self.follow(product, channel),

@@ -10,8 +10,9 @@ const ENGINE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/engine/src");
 const FOLDERS: [&str; 9] = ["io", "metadata", "peers", "transfer", "install", "publish", "fleet", "failover", "engine"];
 
 /// The shells. Each applies effects and depends on no other. `runtime` connects them, and `cli` is above it.
-const SHELLS: [&str; 12] = [
+const SHELLS: [&str; 13] = [
     "archive",
+    "containers",
     "control",
     "gateway",
     "installer",

@@ -73,7 +73,7 @@ pub struct SubscriptionSpec {
     pub channel: Channel,
     /// The install directory; `None` downloads and serves it without installing.
     pub directory: Option<String>,
-    /// Only a mirror follows other platforms than its own.
+    /// A mirror may follow other platforms than the node's. Only assigned products take Compose builds.
     pub builds: Builds,
 }
 

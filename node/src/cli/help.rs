@@ -6,7 +6,7 @@ use clap::Command;
 
 /// Headings of `updraft --help`, each with its commands. A test checks that every command has a heading.
 const GROUPS: [(&str, &str); 7] = [
-    ("Set up and run", "demo setup init seed peer launch config"),
+    ("Set up and run", "demo setup init seed peer launch compose config"),
     ("Publish and roll out", "publish channel assign unassign releases retire mirror"),
     ("Monitor and troubleshoot", "status fleet dashboard history events peers doctor notify"),
     ("Install on this machine", "install rollback hold unhold verify fetch gc"),

@@ -7,6 +7,7 @@ use updraft_protocol::names::{Platform, normalise_platform};
 use updraft_protocol::units::{bytes, parse_duration, percent};
 
 use super::channel::wait::{self, WaitArgs};
+use super::compose::BundleFlags;
 use super::publisher::SeedFlags;
 use super::{CommandError, ExitCode, GlobalArgs, Output, absolute, attributes};
 use crate::control::messages::{ApiRequest, PublishRequest, RetireRequest};
@@ -20,6 +21,8 @@ const SOURCE_DATE_EPOCH: &str = "SOURCE_DATE_EPOCH";
 pub(crate) struct PublishArgs {
     #[command(flatten)]
     request: PublishRequest,
+    #[command(flatten)]
+    bundle: BundleFlags,
     /// An attribute for other update clients, such as sparkle.version=1234; repeatable. KEY=@FILE reads the value from
     /// a file. PATH.sig is added automatically if `tauri build` made it
     #[arg(long = "attribute", value_name = "KEY=VALUE|@FILE", conflicts_with = "strip_top")]
@@ -69,7 +72,8 @@ impl PublishArgs {
         if path.is_file() && !request.strip_top {
             attributes::add_signature(path, &mut request.attributes);
         }
-        request.source_date_epoch = source_date_epoch(std::env::var(SOURCE_DATE_EPOCH).ok().as_deref())?;
+        let from_environment = source_date_epoch(std::env::var(SOURCE_DATE_EPOCH).ok().as_deref())?;
+        request.source_date_epoch = request.source_date_epoch.or(from_environment);
         Ok((request, seed))
     }
 }
@@ -93,12 +97,14 @@ fn source_date_epoch(text: Option<&str>) -> Result<Option<i64>, CommandError> {
     })
 }
 
-pub(crate) fn run(args: PublishArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
+pub(crate) fn run(mut args: PublishArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
+    let bundle = args.bundle.build(&mut args.request, output)?;
     let (data_dir, wait) = (global.data_dir()?, args.wait.map(|timeout_s| WaitArgs::after(&args.request, timeout_s)));
     let (request, mut seed) = args.request()?;
     // A ticket that may not watch fails before anything is published.
     let global = GlobalArgs { seed: if wait.is_some() { seed.remote_seed()? } else { None }, ..global.clone() };
     let response = seed.submit::<PublishView>(&data_dir, ApiRequest::Publish(Box::new(request)), output)?;
+    drop(bundle);
     output.print(&response.view, |view, _| render(view))?;
     output.warn_all(&response.view.warnings);
     if response.view.timestamp_version.is_some() {

@@ -21,12 +21,12 @@ use super::run_node::block_on;
 use super::{CommandError, ExitCode, GlobalArgs, Output};
 use crate::common::atomic;
 use crate::config::{
-    self, AssignedTemplate, CONFIG_NAME, ConfigLayer, EffectiveConfig, NodeConfig, NodeRole, SettingSource,
-    SettingView, SubscriptionConfig, default_data_dir,
+    self, AssignedTemplate, CONFIG_NAME, ConfigLayer, ContainerEngine, EffectiveConfig, NodeConfig, NodeRole,
+    SettingSource, SettingView, SubscriptionConfig, default_data_dir,
 };
 use crate::control::views::Schema;
 use crate::platform::owner::find_unsafe_dir;
-use crate::platform::{access, local, service};
+use crate::platform::{access, containers, local, service};
 use crate::runtime::failover::is_saved_key;
 use crate::runtime::startup::inspect;
 use crate::runtime::startup::open::OpenError;
@@ -60,6 +60,9 @@ pub(crate) struct SetupPeerArgs {
     /// service
     #[arg(long)]
     pub assigned: bool,
+    /// Also run assigned Compose applications, with Docker, or with Podman without root. Implies --assigned
+    #[arg(long, value_name = "ENGINE")]
+    pub containers: Option<ContainerEngine>,
     /// Do not wait until the seed has admitted this machine, as for an image that is built offline
     #[arg(long)]
     pub no_wait: bool,
@@ -118,8 +121,10 @@ pub(crate) fn run(command: SetupCommand, global: &GlobalArgs, output: &mut Outpu
         SetupCommand::Peer(args) => {
             let args = *args;
             let unit = "updraft-peer.service";
-            let assigned = args.assigned.then(AssignedTemplate::packaged);
-            let mut flags = ConfigLayer { assigned, ..args.follow.settings(args.node, global)? };
+            let containers = args.containers;
+            let lacks_template = || config::load(ConfigLayer::default()).is_ok_and(|old| old.config.assigned.is_none());
+            let assigned = (args.assigned || containers.is_some() && lacks_template()).then(AssignedTemplate::packaged);
+            let mut flags = ConfigLayer { assigned, containers, ..args.follow.settings(args.node, global)? };
             // A machine that is set up already keeps its output to itself, as it has done so far.
             let is_new = default_data_dir()?.join(CONFIG_NAME).symlink_metadata().is_err();
             let reports_by_default = is_new && flags.report_output.is_none();
@@ -132,7 +137,7 @@ pub(crate) fn run(command: SetupCommand, global: &GlobalArgs, output: &mut Outpu
             if inspect::role(&config.config.data_dir) == NodeRole::Seed {
                 return Err(OpenError::IsASeed(config.config.data_dir).into());
             }
-            let changed = start_service(&config, &text, unit, false)?;
+            let changed = start_service(&config, &text, unit, containers.map_or(Ok(false), set_up_engine)?)?;
             if reports_by_default {
                 output.note(
                     "if a release fails, this machine sends its last lines of output to the seed; \
@@ -149,6 +154,15 @@ pub(crate) fn run(command: SetupCommand, global: &GlobalArgs, output: &mut Outpu
     output
         .print(&view, |view, _| if view.changed { next.to_owned() } else { format!("Nothing has changed. {next}") })?;
     Ok(ExitCode::Ok)
+}
+
+/// Prepares a container engine for the services of assigned products. Returns whether anything has changed.
+fn set_up_engine(engine: ContainerEngine) -> Result<bool, CommandError> {
+    containers::set_up(engine == ContainerEngine::Podman).map_err(|reason| {
+        CommandError::error(format!("this machine cannot run containers: {reason}")).with_hint(
+            "install the engine, the `docker` client and its plugin `compose`; see docs/how-to/run-containers.md",
+        )
+    })
 }
 
 /// Checks that this machine can be set up with its configuration file and `flags`. Returns the resulting configuration

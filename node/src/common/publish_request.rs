@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use clap::builder::ArgPredicate;
 use semver::Version;
 use serde::{Deserialize, Serialize};
 use updraft_protocol::limits::MAX_INLINE_NOTES_BYTES;
@@ -24,7 +25,8 @@ use crate::platform::access;
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub struct PublishRequest {
     /// A directory or an archive (.tar.gz .tar.zst .tar.xz .tar.bz2 .tar .zip ...), or any other file, which is installed as it is
-    #[arg(value_name = "PATH")]
+    #[arg(value_name = "PATH", required = false, required_unless_present_any = ["compose", "image"])]
+    #[arg(default_value_ifs = [("compose", ArgPredicate::IsPresent, "."), ("image", ArgPredicate::IsPresent, ".")])]
     pub path: PathBuf,
     /// The product
     #[arg(long, value_name = "P")]

@@ -18,6 +18,8 @@ const PLACEHOLDER: &str = "{product}";
 /// Required suffix of the service name in `[assigned]`. The suffix makes each product an instance of one template unit,
 /// so that a product's name cannot select an unrelated service.
 const SERVICE_SUFFIX: &str = "@{product}.service";
+/// Default of `activate_timeout` with a container engine: a start loads the images, and waits for their health checks.
+const CONTAINERS_START_TIMEOUT: &str = "10m";
 /// Subscription keys that `[assigned]` must not have. `activate` is among them because a process that it starts could
 /// not be stopped on uninstall.
 pub(super) const FORBIDDEN_KEYS: [&str; 4] = ["product", "channel", "serve", "activate"];
@@ -112,9 +114,12 @@ impl NodeConfig {
             let directory = directory.ok_or("only a node that `updraft launch` runs can update itself")?;
             AssignedTemplate::new(directory, Some("self")).subscription(product, channel)?
         } else {
-            let assigned = self.assigned.as_ref();
             let none = "updraft.toml on this machine has no [assigned], so it installs only what it names itself";
-            assigned.ok_or(none)?.subscription(product, channel)?
+            let mut assigned = self.assigned.clone().ok_or(none)?;
+            if self.containers.is_some() && assigned.0.contains_key("restart") {
+                assigned.0.entry("activate_timeout").or_insert(json!(CONTAINERS_START_TIMEOUT));
+            }
+            assigned.subscription(product, channel)?
         };
         check_additional(self, &subscription)?;
         Ok(subscription)

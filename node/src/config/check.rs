@@ -93,6 +93,11 @@ pub(super) fn no_effect_warnings(config: &NodeConfig, is_set: &dyn Fn(&str) -> b
         ("lan_exempt", nothing_is_limited, "no `upload_limit`, `download_limit` or `limit_windows` is set"),
         ("time_zone", has_no_windows, "there are no `limit_windows` and no `maintenance_windows`"),
         ("maintenance_windows", all(true) && config.assigned.is_none(), "nothing is installed here"),
+        (
+            "containers",
+            config.assigned.is_none(),
+            "only assigned products run in containers, and `assigned` is not set",
+        ),
         ("assigned", is_seed, "a seed installs only what its own settings name"),
     ];
     let mut warnings: Vec<String> = Vec::new();

@@ -18,7 +18,7 @@ use super::text::{
     ZoneName,
 };
 use super::web_seed::WebSeedUrl;
-use super::{AssignedTemplate, NodeRole, SubscriptionConfig, text};
+use super::{AssignedTemplate, ContainerEngine, NodeRole, SubscriptionConfig, text};
 
 /// Settings that a running node applies when it reads its configuration again (SIGHUP). Others need a restart.
 pub(crate) const APPLIED_AT_RUNTIME: [&str; 11] = [
@@ -153,4 +153,7 @@ pub(crate) struct ConfigLayer {
     /// The subscription template for products that the seed assigns to the node.
     #[arg(skip)]
     pub assigned: Option<AssignedTemplate>,
+    /// The container engine for assigned Compose applications.
+    #[arg(skip)]
+    pub containers: Option<ContainerEngine>,
 }

@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use updraft_protocol::limits::MAX_OUTPUT_BYTES;
 
+use super::compose;
 use crate::engine::io::{Activation, FailureCause, HookContext, PreInstallHook, StartMethod, StepFailure};
 use crate::platform::access;
 use crate::platform::command::{CommandOutcome, CommandSpec, run};
@@ -56,7 +57,7 @@ pub(crate) async fn activate(
     let (directory, timeout) = (link::follow(&root.join("current")), Duration::from_millis(activation.timeout_ms));
     let (outcome, refusal) = match &activation.starter {
         StartMethod::Units(units) => {
-            let since = SystemTime::now();
+            let (since, units) = (SystemTime::now(), &compose::units_for(&directory, units));
             let mut outcome = service::restart(units, &directory, timeout).await;
             let refusal = service::refusal(&outcome).map(|refusal| {
                 format!("{refusal}; see that the unit is there and that the user the node runs as may restart it")
@@ -120,7 +121,9 @@ pub(super) async fn with_log(output: &str, units: &[String], since: SystemTime) 
 /// Stops the service that `activation` started for the install directory `root`. The error is a message for people.
 pub(crate) async fn stop(root: &Path, activation: &Activation) -> Result<(), String> {
     match &activation.starter {
-        StartMethod::Units(units) => service::stop(units, root, Duration::from_millis(activation.timeout_ms)).await,
+        StartMethod::Units(units) => {
+            service::stop(&compose::units_to_stop(units), root, Duration::from_millis(activation.timeout_ms)).await
+        }
         // The node has already been replaced, and what a command started is unknown.
         StartMethod::Node | StartMethod::Command(_) | StartMethod::Reboot(_) => Ok(()),
     }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use super::activation::{run_for_release, with_log};
-use super::{http, release_steps};
+use super::{compose, http, release_steps};
 use crate::engine::io::{
     ActivationSettings, CheckRequest, CheckResult, HealthProbe, HookContext, ReleaseStep, StartMethod,
 };
@@ -25,7 +25,7 @@ pub(crate) async fn check_health(
         (HealthProbe::Units(units), _) | (_, Some(StartMethod::Units(units))) => units.as_slice(),
         _ => &[],
     };
-    let health = service::health(units, &directory, timeout).await;
+    let health = service::health(&compose::units_for(&directory, units), &directory, timeout).await;
     let was_restarted = request.restarts.is_some_and(|before| health.restarts > Some(before));
     let restart = was_restarted.then(|| format!("{} crashed, and was restarted", health.units[0]));
     let crash = health.inactive.clone().filter(|_| health.has_crashed).or(restart);

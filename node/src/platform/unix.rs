@@ -4,6 +4,7 @@ pub(crate) mod access;
 #[cfg(target_os = "macos")]
 mod apple;
 mod beneath;
+pub(crate) mod containers;
 pub mod descriptors;
 pub(crate) mod dir;
 pub(crate) mod durable;

@@ -4,6 +4,7 @@
 //! that of their directory. Calls that no safe crate wraps are in the package `updraft-platform-windows`.
 
 pub(crate) mod access;
+pub(crate) mod containers;
 pub mod descriptors;
 pub(crate) mod dir;
 pub(crate) mod durable;

@@ -122,6 +122,8 @@ impl BuiltArtifact {
         if let Some(refused) = self.packed.lints.windows_error().filter(|_| is_for_windows(request)) {
             return Err(ArchiveError::from(refused.clone()).into());
         }
+        // A mounted script is run by a program in the container.
+        self.run_problem.take_if(|_| request.platform.is_compose());
         let moving = self.packed.lints.top_dir_warning();
         let is_suspect = !request.yes && (self.run_problem.is_some() || moving.is_some());
         let previous = is_suspect.then(|| PreviousRelease::find(request, view, store)).flatten();
@@ -147,7 +149,7 @@ fn program_warning(id: &ReleaseId, format: ArtifactFormat, file_name: &FileName,
         ArtifactFormat::File => file_name.as_str() == product.as_str(),
         ArtifactFormat::TarZst => lints.has_program(product.as_str()),
     };
-    (!has_program && !platform.as_str().starts_with("windows-")).then(|| {
+    (!has_program && !platform.is_compose() && !platform.as_str().starts_with("windows-")).then(|| {
         format!(
             "{product} {version} has no executable `{product}` at its top level, so machines that were set up with --assigned cannot start it"
         )

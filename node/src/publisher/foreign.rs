@@ -27,7 +27,7 @@ mod tar;
 mod tests;
 mod zip;
 
-use self::compression::TarCompression;
+pub(super) use self::compression::TarCompression;
 pub(super) use self::detect::{DetectedFormat, ForeignFormat, detect};
 
 /// Maximum size of the archive headers that a library may keep in memory, in bytes. Headers hold the names of entries

@@ -87,7 +87,10 @@ pub(crate) fn needed(view: &CatalogView, scope: &RetentionScope<'_>) -> BTreeMap
     };
     for subscription in scope.subscriptions {
         subscription.installed.iter().for_each(|installed| need(installed.artifact, Need::Installed));
-        subscription.previous.iter().for_each(|previous| need(previous.artifact, Need::Previous));
+        // A rollback needs only the unpacked tree, and with images the disk holds enough copies already.
+        let has_images = |artifact| view.release_of(artifact).is_some_and(|release| release.id.platform.is_compose());
+        let previous = subscription.previous.iter().filter(|previous| !has_images(&previous.artifact));
+        previous.for_each(|previous| need(previous.artifact, Need::Previous));
         subscription.target_artifact().into_iter().for_each(|artifact| need(artifact, Need::Installing));
         let offered = subscription.plan.iter().flat_map(|plan| &plan.offered);
         offered.for_each(|release| need(release.artifact, Need::Current));

@@ -166,9 +166,13 @@ pub(crate) fn log_writer() -> Box<dyn io::Write + Send> {
 /// Notifies the supervisor, if there is one, that this node is ready, as `Type=notify` requires. A failure must never
 /// keep a node from running.
 pub(crate) fn notify_ready() {
+    notify(READY);
+}
+
+pub(super) fn notify(message: &[u8]) {
     let Some(name) = std::env::var_os(NOTIFY_VARIABLE) else { return };
-    if let Err(error) = send_ready(&name) {
-        tracing::warn!(%error, socket = %name.display(), "the supervisor cannot be told that this node runs");
+    if let Err(error) = send(&name, message) {
+        tracing::warn!(%error, socket = %name.display(), "the supervisor cannot be notified");
     }
 }
 
@@ -178,7 +182,7 @@ pub(crate) fn adopt(command: &mut tokio::process::Command) {
     command.env_remove(NOTIFY_VARIABLE);
 }
 
-fn send_ready(name: &OsStr) -> io::Result<()> {
+fn send(name: &OsStr, message: &[u8]) -> io::Result<()> {
     let address = match name.as_bytes() {
         [b'@', name @ ..] => abstract_address(name)?,
         path => SocketAddr::from_pathname(OsStr::from_bytes(path))?,
@@ -186,7 +190,7 @@ fn send_ready(name: &OsStr) -> io::Result<()> {
     let socket = UnixDatagram::unbound()?;
     // A full queue must not hold the node up.
     socket.set_nonblocking(true)?;
-    socket.send_to_addr(READY, &address).map(drop)
+    socket.send_to_addr(message, &address).map(drop)
 }
 
 #[cfg(test)]
@@ -232,9 +236,9 @@ mod tests {
     fn a_socket_may_be_a_path_and_one_that_is_not_there_is_an_error() {
         let scratch = tempfile::tempdir().expect("a directory");
         let path = scratch.path().join("socket");
-        assert!(send_ready(path.as_os_str()).is_err());
+        assert!(send(path.as_os_str(), READY).is_err());
         let socket = UnixDatagram::bind(&path).expect("a socket");
-        send_ready(path.as_os_str()).expect("told");
+        send(path.as_os_str(), READY).expect("told");
         let mut buffer = [0; 64];
         let length = socket.recv(&mut buffer).expect("a message");
         assert_eq!(&buffer[..length], READY);

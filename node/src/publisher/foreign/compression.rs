@@ -35,7 +35,7 @@ pub(crate) enum TarCompression {
 impl TarCompression {
     /// Detects the compression from `head`, the first bytes of a file. Returns `None` if they match no supported
     /// compression.
-    pub(super) fn of(head: &[u8]) -> Option<Self> {
+    pub(crate) fn of(head: &[u8]) -> Option<Self> {
         // A file from multi-threaded zstd may begin with a skippable frame.
         let is_skippable = matches!(head, [0x50..=0x5F, 0x2A, 0x4D, 0x18, ..]);
         let magics: [(&[u8], Self); 4] = [
@@ -49,7 +49,7 @@ impl TarCompression {
     }
 
     /// Returns a reader that decompresses `input`, including all concatenated members or frames.
-    pub(super) fn decoder(self, input: BufReader<&File>) -> io::Result<Box<dyn Read + '_>> {
+    pub(crate) fn decoder(self, input: BufReader<&File>) -> io::Result<Box<dyn Read + '_>> {
         Ok(match self {
             Self::None => Box::new(input),
             Self::Gzip => Box::new(ConcatenatedMembers::new(input, GzDecoder::new, GzDecoder::into_inner)),

@@ -13,6 +13,7 @@ use std::time::{Duration, SystemTime};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
+use updraft_protocol::node_status::{Label, Labels};
 use updraft_protocol::release::Release;
 
 use super::disk_state;
@@ -56,6 +57,8 @@ pub(crate) enum InstallJob {
     /// Wait until the disk worker has written a hold, so that no later step begins before the hold is on disk. A node
     /// that is killed during a rollback must not roll forward again.
     AwaitHold(HoldChange, oneshot::Receiver<PersistResult>),
+    /// Leave the machine's name and labels for the Compose application that is about to start.
+    DescribeMachine(Option<Label>, Labels),
     /// List the directory's contents and collect its garbage.
     Collect(GcJob),
     /// Verify every file of the named release tree at an operator's request, and send back the result.
@@ -210,6 +213,7 @@ impl InstallWorker {
                 }
             }
             InstallJob::Install(effect) => self.install(effect),
+            InstallJob::DescribeMachine(name, labels) => self.install_dir.describe_machine(name.as_ref(), &labels),
             InstallJob::Verify(release_dir, reply) => {
                 let found = self.install_dir.inspect(&release_dir, true);
                 // The client may have disconnected.

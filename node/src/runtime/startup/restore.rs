@@ -65,6 +65,11 @@ pub(crate) fn subscriptions(
         let is_match = |s: &&SubscriptionConfig| s.product == spec.product && s.directory.as_deref() == Some(directory);
         let settings = config.subscriptions.iter().find(is_match).map(|s| s.settings.clone()).unwrap_or_default();
         match recover(state, &directories, directory, &spec.product, settings)? {
+            // The subscription's own service could not start a Compose build.
+            Ok(recovered) if config.containers.is_some() => {
+                let builds = Builds::For(config.platform.clone());
+                found.subscriptions.push((SubscriptionSpec { builds, ..spec }, recovered));
+            }
             Ok(recovered) => found.subscriptions.push((spec, recovered)),
             Err(reason) => found.faulty.push(faulty_view(&spec, reason, config)),
         }
@@ -181,7 +186,7 @@ pub(crate) fn restore(
         ticket: storage.ticket.clone(),
         is_seed,
         has_bucket,
-        platform: config.platform.clone(),
+        platform: config.assigned_platform(),
         agent: AGENT.to_owned(),
         // Without a random source the node's choices are merely predictable, which harms nobody.
         random_seed: getrandom::u64().unwrap_or_default(),

@@ -14,7 +14,7 @@ const MAX_UNITS: usize = 64;
 /// Interval between two queries while a unit starts or stops.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The properties that are read; see `org.freedesktop.systemd1(5)`.
-const PROPERTIES: &str = "--property=ActiveState,SubState,NRestarts,Type,Result,ExecMainStatus,TriggeredBy,InactiveExitTimestampMonotonic,ConsistsOf";
+const PROPERTIES: &str = "--property=ActiveState,SubState,NRestarts,Type,Result,ExecMainStatus,TriggeredBy,InactiveExitTimestampMonotonic,ConsistsOf,StatusText";
 
 /// The properties of one unit.
 #[derive(Debug)]
@@ -77,7 +77,11 @@ pub(crate) async fn health(units: &[String], directory: &Path, timeout: Duration
             suspects.push(unit.clone());
         }
         if let Some((problem, has_crashed)) = problem.filter(|_| !health.has_crashed) {
-            (health.inactive, health.has_crashed) = (Some(format!("{unit} {problem}")), has_crashed);
+            // The unit of a Compose application says which of its services is at fault.
+            let status = Some(properties.get("StatusText"));
+            let status = status.filter(|text| unit.starts_with("updraft-compose@") && !text.is_empty());
+            let reason = status.map_or_else(|| format!("{unit} {problem}"), str::to_owned);
+            (health.inactive, health.has_crashed) = (Some(reason), has_crashed);
         }
         for part in properties.get("ConsistsOf").split_whitespace() {
             if health.units.iter().all(|known| known != part) {

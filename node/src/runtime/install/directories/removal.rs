@@ -41,6 +41,7 @@ impl InstallWorker {
                 return Err("this node makes way for the program that installed it, which removes the rest".to_owned());
             }
             self.tasks.block_on(installer::stop(root, activation))?;
+            self.tasks.block_on(self.install_dir.purge_containers(activation))?;
         }
         // Only a product with steps has the script.
         let _ = std::fs::remove_file(root.join(service::STEP_SCRIPT));
