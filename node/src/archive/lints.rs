@@ -43,6 +43,8 @@ pub(crate) struct TreeLints {
     /// The names of the executables and links at the top level, up to `MAX_TOP_PROGRAMS`.
     top_programs: BTreeSet<Box<[u8]>>,
     has_steps: bool,
+    /// The files by which an archive of container images is recognised.
+    image_markers: BTreeSet<ImageMarker>,
     /// Entries among the steps that will not run: misspelt, or without execute permission.
     broken_steps: PathSample,
     /// Programs with setuid, setgid or capabilities.
@@ -52,6 +54,31 @@ pub(crate) struct TreeLints {
     private_files: u64,
     windows: WindowsValidator,
     windows_error: Option<EntryError>,
+}
+
+/// A kind of file that archives of container images have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum ImageMarker {
+    /// `oci-layout` at the top, where a node's registry looks for it.
+    Layout,
+    /// `oci-layout` in a directory at the top.
+    NestedLayout,
+    /// `manifest.json` at the top.
+    Manifest,
+    /// An entry at the top that is named by a digest.
+    Blob,
+}
+
+impl ImageMarker {
+    fn of(parent: &[u8], name: &[u8]) -> Option<Self> {
+        match (parent, name) {
+            (b"", b"oci-layout") => Some(Self::Layout),
+            (_, b"oci-layout") if !parent.contains(&b'/') => Some(Self::NestedLayout),
+            (b"", b"manifest.json") => Some(Self::Manifest),
+            (b"", _) if name.get(..64)?.iter().all(u8::is_ascii_hexdigit) => Some(Self::Blob),
+            _ => None,
+        }
+    }
 }
 
 /// A count of paths, with the first few as examples for a message.
@@ -96,6 +123,7 @@ impl TreeLints {
         if parent.is_empty() && can_run && self.top_programs.len() < MAX_TOP_PROGRAMS {
             self.top_programs.insert(name.into());
         }
+        self.image_markers.extend(ImageMarker::of(parent, name));
         if parent == ReleaseStep::DIRECTORY.as_bytes() {
             let is_step = ReleaseStep::ALL.iter().any(|step| step.to_string().as_bytes() == name);
             self.has_steps |= is_step;
@@ -147,6 +175,16 @@ impl TreeLints {
         })
     }
 
+    /// A warning if the tree holds container images in a form that a node's registry cannot serve.
+    pub(crate) fn image_warning(&self) -> Option<&'static str> {
+        let has = |marker| self.image_markers.contains(&marker);
+        let is_unserved = has(ImageMarker::NestedLayout) || has(ImageMarker::Manifest) && has(ImageMarker::Blob);
+        (is_unserved && !has(ImageMarker::Layout)).then_some(
+            "it has container images, but no OCI layout at its top, so no node serves them; to run one, use `publish --image`; \
+             to serve it, publish the directory that `skopeo copy SOURCE oci:DIRECTORY:NAME` writes",
+        )
+    }
+
     /// A warning that lists the skipped sockets and fifos, if there are any.
     pub(crate) fn skipped_warning(&self) -> Option<String> {
         (self.skipped.count > 0)
@@ -195,6 +233,7 @@ impl TreeLints {
                 self.external_links
             ));
         }
+        warnings.extend(self.image_warning().map(str::to_owned));
         warnings.extend(self.skipped_warning());
         warnings
     }
@@ -314,6 +353,16 @@ mod tests {
         let private = warnings(&[("app", 0o700, b"\x7fELF"), ("readme", 0o600, b"Hell")]);
         assert!(private.contains("chmod -R go+rX"), "{private}");
         assert_eq!(warnings(&[("app", 0o755, b"\x7fELF"), ("key", 0o600, b"----")]), "");
+    }
+
+    #[test]
+    fn images_that_no_registry_would_serve_are_noted() {
+        let layer = format!("{}.tar", "a".repeat(64));
+        let is_noted = |names: &[&str]| {
+            lint(&names.iter().map(|name| (*name, 0o644, &b"{}"[..])).collect::<Vec<_>>()).image_warning().is_some()
+        };
+        assert!(is_noted(&["manifest.json", &layer]) && is_noted(&["image/oci-layout"]));
+        assert!(!is_noted(&["manifest.json", &layer, "oci-layout"]) && !is_noted(&["manifest.json", "index.html"]));
     }
 
     #[test]

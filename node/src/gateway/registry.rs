@@ -69,18 +69,30 @@ impl OciDescriptor {
     }
 }
 
+/// Splits a repository into its registry and its path. `None` if it names no registry, as `acme/web` does not.
+fn split_registry(repository: &str) -> Option<(&str, &str)> {
+    repository.split_once('/').filter(|(host, _)| host.contains(['.', ':']) || *host == "localhost")
+}
+
 /// An image name in a registry request: `PRODUCT[/REPOSITORY]`.
 #[derive(Debug, PartialEq, Eq)]
 struct ImageName {
     product: String,
     /// The part after the product; may be empty.
     repository: String,
+    /// The registry that the client takes this node as a mirror of: containerd's query parameter `ns`.
+    upstream: Option<String>,
 }
 
 impl ImageName {
-    fn parse(name: &str) -> Self {
+    fn parse(name: &str, query: &str) -> Self {
+        let upstream = query_pairs(query).unwrap_or_default().into_iter().find(|(key, _)| key == "ns");
         let (product, repository) = name.split_once('/').unwrap_or((name, ""));
-        Self { product: product.to_owned(), repository: repository.to_owned() }
+        Self {
+            product: product.to_owned(),
+            repository: repository.to_owned(),
+            upstream: upstream.map(|(_, host)| host),
+        }
     }
 
     fn index(&self, source: &dyn ServedRepository) -> Option<OciIndex> {
@@ -100,11 +112,20 @@ impl ImageName {
         self.repository.is_empty() || host.is_some_and(|host| host.is_empty() || host.ends_with('/'))
     }
 
+    /// Whether `image` may stand in for the upstream's. An image that names a registry belongs to that one alone.
+    fn is_of_upstream(&self, image: &OciDescriptor) -> bool {
+        let Some(upstream) = &self.upstream else { return true };
+        let mut origins = image.names().filter_map(|(repository, _)| split_registry(repository)).peekable();
+        let is_requested = |path: &str| self.repository.is_empty() || path == self.repository;
+        origins.peek().is_none()
+            || origins.any(|(host, path)| host.eq_ignore_ascii_case(upstream) && is_requested(path))
+    }
+
     /// Lists the tag and digest of each image in `index` that has this name. A tag is left out if it is ambiguous:
     /// several repositories use it for different images.
     fn images<'a>(&self, index: &'a OciIndex) -> Vec<(&'a str, Digest)> {
         let mut found: BTreeMap<&str, Vec<(&str, &str)>> = BTreeMap::new();
-        for image in &index.manifests {
+        for image in index.manifests.iter().filter(|image| self.is_of_upstream(image)) {
             for (repository, tag) in image.names().filter(|(repository, _)| self.matches(repository)) {
                 found.entry(tag).or_default().push((repository, image.digest.as_str()));
             }
@@ -181,11 +202,11 @@ struct RegistryRequest {
 
 impl RegistryRequest {
     /// Reads `NAME/(manifests|blobs)/REFERENCE`.
-    fn parse(path: &str) -> Option<Self> {
+    fn parse(path: &str, query: &str) -> Option<Self> {
         let (rest, reference) = path.rsplit_once('/')?;
         let (name, kind) = rest.rsplit_once('/')?;
         let is_manifest = kind == "manifests";
-        let (name, reference) = (ImageName::parse(name), reference.to_owned());
+        let (name, reference) = (ImageName::parse(name, query), reference.to_owned());
         (is_manifest || kind == "blobs").then_some(Self { name, is_manifest, reference })
     }
 
@@ -264,13 +285,14 @@ pub(super) async fn handle(
     request: Parts,
 ) -> Response {
     let Some(path) = decode_path(request.uri.path(), "/v2/") else { return not_found("NAME_UNKNOWN") };
+    let query = request.uri.query().unwrap_or_default();
     if let Some(name) = path.strip_suffix("/tags/list") {
-        return tags(repository, name.to_owned(), request.uri.query().unwrap_or_default()).await;
+        return tags(repository, name.to_owned(), query).await;
     }
     if let Some((name, image)) = path.rsplit_once("/referrers/").filter(|(_, image)| !image.contains('/')) {
         return referrers(repository, name.to_owned(), image.to_owned()).await;
     }
-    let Some(pull) = RegistryRequest::parse(&path) else { return not_found("NAME_UNKNOWN") };
+    let Some(pull) = RegistryRequest::parse(&path, query) else { return not_found("NAME_UNKNOWN") };
     let code = if pull.is_manifest { "MANIFEST_UNKNOWN" } else { "BLOB_UNKNOWN" };
     let source = SharedRepository::clone(&repository);
     let Some((file, kind)) = run_blocking(move || pull.find(&*source)).await else { return not_found(code) };
@@ -284,8 +306,8 @@ pub(super) async fn handle(
 
 /// Handles `/v2/NAME/tags/list?n=COUNT&last=TAG`: lists the tags of an image name.
 async fn tags(repository: SharedRepository, name: String, query: &str) -> Response {
-    let requested = name.clone();
-    let found = run_blocking(move || ImageName::parse(&requested).tags(&*repository)).await;
+    let requested = ImageName::parse(&name, query);
+    let found = run_blocking(move || requested.tags(&*repository)).await;
     let Some((tags, next)) = found.map(|tags| page(tags, query)) else { return not_found("NAME_UNKNOWN") };
     let mut response = json(StatusCode::OK, &json!({ "name": name, "tags": tags }));
     // Relative, because a proxy may have this server below a path.
@@ -310,7 +332,7 @@ fn page(mut tags: Vec<String>, query: &str) -> (Vec<String>, Option<String>) {
 
 /// Handles `/v2/NAME/referrers/DIGEST`: lists the manifests that are attached to an image, such as signatures.
 async fn referrers(repository: SharedRepository, name: String, image: String) -> Response {
-    match run_blocking(move || ImageName::parse(&name).referrers(&*repository, &image)).await {
+    match run_blocking(move || ImageName::parse(&name, "").referrers(&*repository, &image)).await {
         Some(index) => {
             let mut response = json(StatusCode::OK, &index);
             response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(INDEX));
@@ -327,8 +349,8 @@ mod tests {
     #[test]
     fn a_name_is_the_product_and_the_mirrored_repository() {
         let pull = |path| {
-            let RegistryRequest { name: ImageName { product, repository }, is_manifest, reference } =
-                RegistryRequest::parse(path)?;
+            let RegistryRequest { name: ImageName { product, repository, .. }, is_manifest, reference } =
+                RegistryRequest::parse(path, "")?;
             Some((product, repository, is_manifest, reference))
         };
         let expected = |product: &str, repository: &str, is_manifest, reference: &str| {
@@ -358,6 +380,27 @@ mod tests {
     }
 
     #[test]
+    fn a_mirror_gives_out_only_the_images_of_the_registry_that_it_is_asked_for() {
+        let image = |name: &str| {
+            let annotations = json!({ NAME_ANNOTATIONS[0]: "1", NAME_ANNOTATIONS[1]: name });
+            json!({ "digest": format!("sha256:{}", Digest::of(name.as_bytes())), "annotations": annotations })
+        };
+        let names = ["ghcr.io/acme/web:1", "docker.io/acme/web:1", "host:5000/other/acme/web:1", "tools/db:1"];
+        let index: OciIndex = serde_json::from_value(json!({ "manifests": names.map(image) })).expect("an index");
+        for (name, query, expected) in [
+            ("product/acme/web", "ns=ghcr.io", Some(names[0])),
+            ("product/acme/web", "ns=docker.io", Some(names[1])),
+            ("product/acme/web", "ns=quay.io", None),
+            ("product/acme/web", "ns=host%3A5000", None),
+            ("product/other/acme/web", "ns=host%3A5000", Some(names[2])),
+            ("product/tools/db", "ns=quay.io", Some(names[3])),
+        ] {
+            let expected = expected.map(|name| Digest::of(name.as_bytes()));
+            assert_eq!(ImageName::parse(name, query).tagged(&index, "1"), expected, "{name}?{query}");
+        }
+    }
+
+    #[test]
     fn a_tag_is_found_with_and_without_its_repository() {
         let image = |name: &str, content: u8| {
             let annotations = json!({ "org.opencontainers.image.ref.name": name });
@@ -367,7 +410,7 @@ mod tests {
             [image("shop:2.0.0", 1), image("host:5000/tools/db:2.0.0", 2), image("1.0.0", 3), image("db:1.0.0", 4)];
         let index = json!({ "manifests": images });
         let index: OciIndex = serde_json::from_value(index).expect("an index");
-        let tagged = |name: &str, tag| ImageName::parse(name).tagged(&index, tag);
+        let tagged = |name: &str, tag| ImageName::parse(name, "").tagged(&index, tag);
         let digest = |content: u8| Some(Digest::of(&[content]));
         assert_eq!(tagged("product/shop", "2.0.0"), digest(1));
         assert_eq!(tagged("product/tools/db", "2.0.0"), digest(2));
@@ -375,6 +418,6 @@ mod tests {
         assert_eq!(tagged("product", "1.0.0"), digest(3), "it is there without a repository");
         assert_eq!(tagged("product/ools/db", "2.0.0"), None);
         let index = OciIndex { manifests: index.manifests.into_iter().take(1).collect() };
-        assert_eq!(ImageName::parse("product").tagged(&index, "2.0.0"), digest(1));
+        assert_eq!(ImageName::parse("product", "").tagged(&index, "2.0.0"), digest(1));
     }
 }
