@@ -37,9 +37,12 @@ fn a_chain_of_patches_that_breaks_costs_no_update() {
     assert!(!node.open(&between, Err(String::new())), "nobody needs the artifact between");
 }
 
+/// The patches between two releases: forwards, and backwards.
+type PatchPair = [Arc<Manifest>; 2];
+
 /// A repository with the releases 1.0.0 to 1.`last`.0, and patches in both directions between neighbouring ones.
 /// Returns the artifacts, and the patches forwards and backwards.
-fn chained(last: u8) -> (TestRepository, Vec<Arc<Manifest>>, Vec<[Arc<Manifest>; 2]>) {
+fn chained(last: u8) -> (TestRepository, Vec<Arc<Manifest>>, Vec<PatchPair>) {
     let mut repository = TestRepository::new(start());
     repository.format = ArtifactFormat::TarZst;
     let artifacts: Vec<_> =
