@@ -349,6 +349,7 @@ impl Engine {
             Input::ArtifactChecked { artifact, lost } => self.artifact_checked(&artifact, &lost, now),
             Input::Patched { artifact, result } => self.on_patched(&artifact, result, now),
             Input::PortForwarded(result) => self.peers.set_port_mapping(result, &mut self.effects),
+            Input::Metered(is_metered) => self.set_metered(is_metered, now),
             Input::Granted(signed) => self.granted(signed, now),
             Input::Revoked(entries) => self.on_revoked(None, entries, now),
             Input::BrakeSigned(signed) => self.on_brake(None, &signed, now),

@@ -51,6 +51,22 @@ fn a_release_reaches_every_peer() {
 }
 
 #[test]
+fn a_peer_on_a_metered_network_installs_and_uploads_nothing_until_it_leaves() {
+    let (mut network, mut repository) = fleet(2, 2);
+    assert!(network.run_until(5_000, |n| (1..=2).all(|peer| n.head_version(peer) == 1)));
+    network.input(1, Input::Metered(true));
+    network.disconnect(2);
+    network.publish(&mut repository, "1.0.0", &artifact(1, 1));
+    assert!(network.run_until(20_000, |n| n.has_installed(1, "1.0.0")));
+    network.disconnect(0);
+    network.reconnect(2);
+    assert!(!network.run_until(120_000, |n| n.has_installed(2, "1.0.0")));
+    assert_eq!(network.head_version(2), network.head_version(1), "metadata still spreads");
+    network.input(1, Input::Metered(false));
+    assert!(network.run_until(120_000, |n| n.has_installed(2, "1.0.0")));
+}
+
+#[test]
 fn a_peer_that_was_cut_off_is_current_seconds_after_it_is_back() {
     let (mut network, mut repository) = fleet(3, 2);
     assert!(network.run_until(5_000, |n| (1..=3).all(|peer| n.head_version(peer) == 1)));

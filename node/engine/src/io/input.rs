@@ -165,6 +165,8 @@ pub enum Input {
     /// The result of requesting a port mapping from the router: this node's external multiaddress, or the reason why
     /// the request failed.
     PortForwarded(Result<String, String>),
+    /// Whether the machine's network is metered now. While it is, the node uploads nothing to peers.
+    Metered(bool),
     /// This node's new grant, from a seed that enrolled it over HTTP, or from itself if it is the seed.
     Granted(Signed),
     /// This seed's HTTP server has admitted a machine. The engine responds with [`super::Effect::Grant`] if the machine

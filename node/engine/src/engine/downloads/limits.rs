@@ -25,6 +25,10 @@ pub(crate) struct ActiveLimits {
     listeners: BTreeSet<String>,
     /// Whether the upload cap has recently made neighbours wait.
     is_saturated: bool,
+    is_metered: bool,
+    /// The configured upload cap in effect. A metered network does not lower it for HTTP clients, which on a laptop are
+    /// its own programs.
+    http_cap: Option<u64>,
 }
 
 impl ActiveLimits {
@@ -36,13 +40,19 @@ impl ActiveLimits {
             own_ips: BTreeSet::new(),
             listeners: BTreeSet::new(),
             is_saturated: false,
+            is_metered: false,
+            http_cap: None,
         }
     }
 
     /// Replaces the configured limits.
     pub(crate) fn replace(&mut self, limits: BandwidthLimits) {
         self.limits = limits;
-        // Expire the cached caps, so that the next check computes them again.
+        self.expire();
+    }
+
+    /// Expires the cached caps, so that the next check computes them again.
+    fn expire(&mut self) {
         if let Some(checked_at) = self.checked_at {
             self.current.upload.until = Some(checked_at);
         }
@@ -78,12 +88,13 @@ impl ActiveLimits {
 
     /// Whether bandwidth caps do not apply to the peer at `address`, because it is on the local network.
     pub(crate) fn exempts(&self, address: &str) -> bool {
-        self.limits.lan_exempt && is_lan(address, &self.own_ips)
+        // Mobile carriers use private addresses, too.
+        self.limits.lan_exempt && !self.is_metered && is_lan(address, &self.own_ips)
     }
 
     /// The bandwidth limit for HTTP clients: the upload cap, or half of the cap while neighbours wait for uploads.
     fn http_limit(&self) -> HttpLimit {
-        let cap = self.current.upload.bytes_per_second;
+        let cap = self.http_cap;
         HttpLimit {
             bytes_per_second: cap.map(|cap| if self.is_saturated { cap.div_ceil(2) } else { cap }),
             exempt_lans: self.limits.lan_exempt.then(|| self.own_ips.clone()),
@@ -101,6 +112,11 @@ impl ActiveLimits {
         let first = self.checked_at.is_none();
         self.checked_at = Some(now);
         let before = std::mem::replace(&mut self.current, self.limits.effective_at(now));
+        self.http_cap = self.current.upload.bytes_per_second;
+        if self.is_metered {
+            // The end of a window still counts, because it changes the cap for HTTP clients.
+            (self.current.upload.bytes_per_second, self.current.upload.why) = (Some(0), "metered network".to_owned());
+        }
         (!first && before != self.current).then_some(before)
     }
 }
@@ -136,6 +152,13 @@ impl Engine {
         for peer in self.peers.sessions().keys().cloned().collect::<Vec<_>>() {
             self.classify_peer(&peer);
         }
+    }
+
+    /// Pauses uploads to peers while the network is metered.
+    pub(crate) fn set_metered(&mut self, is_metered: bool, now: Now) {
+        self.limits.is_metered = is_metered;
+        self.limits.expire();
+        self.apply_limits(now);
     }
 
     /// Charges `bytes`, which the HTTP server has sent, to the upload limit.
@@ -211,6 +234,16 @@ mod tests {
         applied.replace(at_noon());
         assert!(applied.apply_windows(now).is_some());
         assert_eq!(applied.current().upload.bytes_per_second, Some(0));
+    }
+
+    #[test]
+    fn a_metered_network_exempts_no_peer_and_leaves_downloads_and_http_clients_alone() {
+        let mut applied = ActiveLimits::new(BandwidthLimits { lan_exempt: true, ..BandwidthLimits::default() });
+        applied.is_metered = true;
+        applied.apply_windows(time("2026-11-22T12:30:00Z"));
+        assert_eq!(applied.current().upload.bytes_per_second, Some(0));
+        assert!(!applied.exempts("/ip4/10.0.0.7/tcp/1"));
+        assert_eq!((applied.current().download.bytes_per_second, applied.http_limit().bytes_per_second), (None, None));
     }
 
     #[test]
