@@ -77,8 +77,8 @@ pub(super) fn read_ticket(text: &str) -> Result<Ticket, CommandError> {
         ticket.web_seeds.truncate(MAX_TICKET_WEB_SEEDS);
         return ticket.to_string().parse().map_err(|error: TicketError| invalid(&error));
     }
-    // A ticket and its line end.
-    let ticket = bounded::read_text(Path::new(text), MAX_TICKET_CHARS as u64 + 2).map_err(|error| {
+    // A byte order mark, a ticket and its line end, in UTF-16.
+    let ticket = bounded::read_text(Path::new(text), 2 * (MAX_TICKET_CHARS as u64 + 3)).map_err(|error| {
         CommandError::usage(format!("--join: '{text}' is neither a ticket nor a readable file: {error}"))
             .with_hint("print a ticket at the seed with `updraft ticket`")
     })?;
@@ -155,6 +155,14 @@ mod tests {
         assert_eq!(read_ticket(file.to_str().expect("UTF-8")).expect("valid"), sample());
         let copy = dir.path().to_str().expect("UTF-8");
         assert_eq!(read_ticket(copy).expect("valid"), Ticket { web_seeds: vec![format!("{copy}/")], ..sample() });
+    }
+
+    #[test]
+    fn a_ticket_that_powershell_has_saved_is_read() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let bytes: Vec<u8> = format!("\u{feff}{}\r\n", sample()).encode_utf16().flat_map(u16::to_le_bytes).collect();
+        std::fs::write(&file, bytes).expect("writes");
+        assert_eq!(read_ticket(file.path().to_str().expect("UTF-8")).expect("valid"), sample());
     }
 
     #[test]
