@@ -208,6 +208,11 @@ impl NodeConfig {
     pub(crate) fn assigned_platform(&self) -> Platform {
         if self.containers.is_some() { self.platform.with_compose() } else { self.platform.clone() }
     }
+
+    /// The addresses of the node's HTTP servers.
+    pub(crate) fn http_servers(&self) -> Vec<SocketAddr> {
+        self.http.into_iter().chain(self.metrics).collect()
+    }
 }
 
 /// Chooses a setting's value (flag, else file, else default), and records it for `config show`.

@@ -121,7 +121,7 @@ impl FindingList {
 
 type CheckFn = fn(&NodeFacts<'_>, &mut FindingList);
 
-const CHECKS: [(&str, CheckFn); 27] = [
+const CHECKS: [(&str, CheckFn); 28] = [
     ("config", configuration),
     ("limits", machine::check_limits),
     ("units", machine::check_units),
@@ -132,6 +132,7 @@ const CHECKS: [(&str, CheckFn); 27] = [
     ("second_seed", second_seed),
     ("failover", failover),
     ("membership", membership),
+    ("firewall", machine::check_firewall),
     ("map_port", machine::map_port),
     ("reachability", machine::check_reachability),
     ("repository", repository),

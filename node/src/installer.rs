@@ -43,7 +43,7 @@ use crate::engine::install::Shared;
 use crate::engine::io::{FailureCause, StepFailure};
 use crate::platform::dir::Dir;
 use crate::platform::file::FileStat;
-use crate::platform::owner::{UnsafeDirectory, find_unsafe_dir};
+use crate::platform::owner::{CHECKED_NAMES, UnsafeDirectory, find_unsafe_dir};
 use crate::platform::{access, link, mounts};
 
 pub(crate) use activation::{
@@ -257,7 +257,7 @@ impl InstallDir {
     /// Fails if this process runs as root, and another user owns or may write to one of the directories that installs
     /// use.
     pub(crate) fn require_safe_owner(&self) -> Result<(), InstallError> {
-        for name in ["releases", "staging", "kept", "listings"] {
+        for name in CHECKED_NAMES.iter().chain(&["releases", "staging", "kept", "listings"]) {
             let path = self.root.join(name);
             find_unsafe_dir(&path).map_err(InstallError::io("look at", &path))?.map_or(Ok(()), Err)?;
         }

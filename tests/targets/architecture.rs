@@ -139,7 +139,7 @@ fn libp2p_appears_only_in_the_network_shell() {
 }
 
 /// Words by which code names an operating system.
-const SYSTEMS: [&str; 14] = [
+const SYSTEMS: [&str; 19] = [
     "std::os::",
     "rustix",
     "nix::",
@@ -149,6 +149,11 @@ const SYSTEMS: [&str; 14] = [
     "cfg(unix",
     "cfg(windows",
     "target_os",
+    "platform_windows",
+    "windows_sys",
+    "netsh",
+    "icacls",
+    "ProgramData",
     "systemd",
     "systemctl",
     "\"/proc",

@@ -1,26 +1,33 @@
 //! Security descriptors and access control lists (ACLs), written in SDDL.
 
 use std::ffi::OsStr;
+use std::fs::File;
 use std::io;
 use std::os::windows::io::AsRawHandle as _;
 use std::path::Path;
-use std::ptr::null_mut;
+use std::ptr::{null, null_mut};
 
 use tokio::net::windows::named_pipe::{NamedPipeServer, ServerOptions};
 use windows_sys::Win32::Foundation::LocalFree;
+use windows_sys::Win32::NetworkManagement::NetManagement::{
+    LOCALGROUP_MEMBERS_INFO_0, NetApiBufferFree, NetLocalGroupGetMembers,
+};
 use windows_sys::Win32::Security::Authorization::{
     ConvertSecurityDescriptorToStringSecurityDescriptorW, ConvertSidToStringSidW,
-    ConvertStringSecurityDescriptorToSecurityDescriptorW, GetNamedSecurityInfoW, SDDL_REVISION_1, SE_FILE_OBJECT,
+    ConvertStringSecurityDescriptorToSecurityDescriptorW, GetSecurityInfo, SDDL_REVISION_1, SE_FILE_OBJECT,
+    SetSecurityInfo,
 };
 use windows_sys::Win32::Security::{
-    DACL_SECURITY_INFORMATION, GetTokenInformation, OBJECT_SECURITY_INFORMATION, OWNER_SECURITY_INFORMATION,
-    PSECURITY_DESCRIPTOR, SECURITY_ATTRIBUTES, TOKEN_QUERY, TOKEN_USER, TokenUser,
+    DACL_SECURITY_INFORMATION, GetSecurityDescriptorDacl, GetTokenInformation, LookupAccountSidW,
+    OBJECT_SECURITY_INFORMATION, OWNER_SECURITY_INFORMATION, PROTECTED_DACL_SECURITY_INFORMATION, PSECURITY_DESCRIPTOR,
+    PSID, SECURITY_ATTRIBUTES, TOKEN_QUERY, TOKEN_USER, TokenUser,
 };
 use windows_sys::Win32::Storage::FileSystem::CreateDirectoryW;
 use windows_sys::Win32::System::Threading::{GetCurrentProcess, OpenProcessToken};
 use windows_sys::Win32::UI::Shell::IsUserAnAdmin;
 
-use crate::{check, wide};
+use crate::rights::TrustedUsers;
+use crate::{check, check_code, wide};
 
 /// An owned security descriptor, in the binary form that Win32 calls take.
 struct SecurityDescriptor(PSECURITY_DESCRIPTOR);
@@ -42,15 +49,19 @@ impl SecurityDescriptor {
 
     /// Formats the given `parts` of the descriptor as SDDL.
     fn to_sddl(&self, parts: OBJECT_SECURITY_INFORMATION) -> io::Result<String> {
-        let (mut text, mut length) = (null_mut(), 0);
-        // SAFETY: the descriptor is valid, and the other pointers are valid out-pointers.
-        check(unsafe {
-            let (text, length) = (&raw mut text, &raw mut length);
-            ConvertSecurityDescriptorToStringSecurityDescriptorW(self.0, SDDL_REVISION_1, parts, text, length)
-        })?;
-        let text = take_string(text, usize::try_from(length).unwrap_or_default());
-        // The length includes the terminating NUL.
-        Ok(text.trim_end_matches('\0').to_owned())
+        let mut text = null_mut();
+        // SAFETY: the descriptor is valid. `text` is a valid out-pointer, and then a string from a conversion.
+        unsafe {
+            let (output, length) = (&raw mut text, null_mut());
+            check(ConvertSecurityDescriptorToStringSecurityDescriptorW(
+                self.0,
+                SDDL_REVISION_1,
+                parts,
+                output,
+                length,
+            ))?;
+            Ok(take_string(text))
+        }
     }
 
     /// Returns the `SECURITY_ATTRIBUTES` that give a new object this descriptor. The result is valid only while `self`
@@ -84,24 +95,60 @@ pub fn create_dir(path: &Path, sddl: &str) -> io::Result<()> {
     check(unsafe { CreateDirectoryW(path.as_ptr(), &raw const attributes) })
 }
 
-/// The owner and the DACL of a file or directory, as SDDL.
-pub(crate) fn read_sddl(path: &Path) -> io::Result<String> {
-    let (path, mut descriptor) = (wide(path), null_mut());
-    let parts = OWNER_SECURITY_INFORMATION | DACL_SECURITY_INFORMATION;
-    // SAFETY: the path is NUL-terminated, and `descriptor` is a valid out-pointer. The null outputs are optional.
-    let code = unsafe {
+/// The owner and the DACL of an open file or directory, as SDDL.
+pub(crate) fn read_sddl(file: &File) -> io::Result<String> {
+    let (parts, mut descriptor) = (OWNER_SECURITY_INFORMATION | DACL_SECURITY_INFORMATION, null_mut());
+    // SAFETY: the handle is open, and `descriptor` is a valid out-pointer. The null outputs are optional.
+    check_code(unsafe {
         let (owner, group, dacl, sacl) = (null_mut(), null_mut(), null_mut(), null_mut());
-        GetNamedSecurityInfoW(path.as_ptr(), SE_FILE_OBJECT, parts, owner, group, dacl, sacl, &raw mut descriptor)
-    };
-    if code == 0 {
-        SecurityDescriptor(descriptor).to_sddl(parts)
-    } else {
-        Err(io::Error::from_raw_os_error(code.cast_signed()))
+        GetSecurityInfo(file.as_raw_handle(), SE_FILE_OBJECT, parts, owner, group, dacl, sacl, &raw mut descriptor)
+    })?;
+    SecurityDescriptor(descriptor).to_sddl(parts)
+}
+
+/// Replaces the DACL of an open file or directory, which then inherits nothing. Its entries inherit the new DACL.
+pub(crate) fn set_dacl(file: &File, sddl: &str) -> io::Result<()> {
+    let (descriptor, mut dacl, mut present, mut defaulted) = (SecurityDescriptor::parse(sddl)?, null_mut(), 0, 0);
+    // SAFETY: the descriptor is valid, and the other pointers are valid out-pointers.
+    check(unsafe { GetSecurityDescriptorDacl(descriptor.0, &raw mut present, &raw mut dacl, &raw mut defaulted) })?;
+    let parts = DACL_SECURITY_INFORMATION | PROTECTED_DACL_SECURITY_INFORMATION;
+    // SAFETY: the handle is open, and `dacl` points into `descriptor`, which outlives the call.
+    check_code(unsafe {
+        SetSecurityInfo(file.as_raw_handle(), SE_FILE_OBJECT, parts, null_mut(), null_mut(), dacl, null_mut())
+    })
+}
+
+/// This process's user, and the direct members of the local group of administrators. Explorer adds such a member to an
+/// ACL when it opens a private directory, and an editor makes that member the owner of a file.
+pub(crate) fn trusted_users() -> io::Result<TrustedUsers> {
+    // If the members cannot be listed, fewer users are trusted.
+    let mut users = administrators().unwrap_or_default();
+    users.push(current_user()?);
+    Ok(TrustedUsers(users))
+}
+
+fn administrators() -> io::Result<Vec<String>> {
+    // The name of the group depends on the language of Windows. This is its SID, S-1-5-32-544.
+    let mut group = [0x0000_0201_u32, 0x0500_0000, 32, 544];
+    let (mut name, mut domain, mut lengths, mut kind) = ([0; 257], [0; 257], [257; 2], 0);
+    let (mut members, mut count, mut total) = (null_mut(), 0, 0);
+    // SAFETY: `group` is a valid SID, and both buffers have the stated length. Windows allocates `members` with `count`
+    // entries, which are read before they are freed.
+    unsafe {
+        let (sid, [name_length, domain_length]) = (group.as_mut_ptr().cast(), &mut lengths);
+        let (name, domain) = (name.as_mut_ptr(), domain.as_mut_ptr());
+        check(LookupAccountSidW(null(), sid, name, name_length, domain, domain_length, &raw mut kind))?;
+        let (buffer, read) = (&raw mut members, &raw mut count);
+        check_code(NetLocalGroupGetMembers(null(), name, 0, buffer, u32::MAX, read, &raw mut total, null_mut()))?;
+        #[expect(clippy::cast_ptr_alignment, reason = "Windows allocates the buffer for this type")]
+        let entries = members.cast::<LOCALGROUP_MEMBERS_INFO_0>();
+        let sids = (0..count as usize).map(|at| sid_text((*entries.add(at)).lgrmi0_sid)).collect();
+        NetApiBufferFree(members.cast());
+        sids
     }
 }
 
-/// A DACL, as SDDL, that grants full access to this process's user and no access to others.
-pub(crate) fn current_user_sddl() -> io::Result<String> {
+fn current_user() -> io::Result<String> {
     let mut token = null_mut();
     // SAFETY: `token` is a valid out-pointer.
     check(unsafe { OpenProcessToken(GetCurrentProcess(), TOKEN_QUERY, &raw mut token) })?;
@@ -112,18 +159,35 @@ pub(crate) fn current_user_sddl() -> io::Result<String> {
     let (handle, buffer) = (token.as_raw_handle(), user.as_mut_ptr().cast());
     // SAFETY: the token is open, and `user` holds `capacity` bytes.
     check(unsafe { GetTokenInformation(handle, TokenUser, buffer, capacity, &raw mut used) })?;
-    let mut text = null_mut();
-    // SAFETY: `user` now begins with a `TOKEN_USER`, which points into `user`. `text` is a valid out-pointer.
-    check(unsafe { ConvertSidToStringSidW((*user.as_ptr().cast::<TOKEN_USER>()).User.Sid, &raw mut text) })?;
-    // SAFETY: the conversion returned a NUL-terminated string.
-    let length = unsafe { (0..).take_while(|at| *text.add(*at) != 0).count() };
-    SecurityDescriptor::parse(&format!("D:(A;;FA;;;{})", take_string(text, length)))?.to_sddl(DACL_SECURITY_INFORMATION)
+    // SAFETY: `user` now begins with a `TOKEN_USER`, whose SID lies in `user`.
+    unsafe { sid_text((*user.as_ptr().cast::<TOKEN_USER>()).User.Sid) }
 }
 
-/// Copies and frees a wide string that a Win32 conversion allocated.
-fn take_string(text: *mut u16, length: usize) -> String {
-    // SAFETY: `text` has `length` characters, and no other code frees it.
+/// Formats a SID as SDDL does, with an alias if it has one.
+///
+/// # Safety
+///
+/// `sid` must point to a valid SID.
+unsafe fn sid_text(sid: PSID) -> io::Result<String> {
+    let mut text = null_mut();
+    // SAFETY: `text` is a valid out-pointer, and then a NUL-terminated string from a conversion.
+    let number = unsafe {
+        check(ConvertSidToStringSidW(sid, &raw mut text))?;
+        take_string(text)
+    };
+    let owner = SecurityDescriptor::parse(&format!("O:{number}"))?.to_sddl(OWNER_SECURITY_INFORMATION)?;
+    Ok(owner.trim_start_matches("O:").to_owned())
+}
+
+/// Copies and frees a wide string.
+///
+/// # Safety
+///
+/// `text` must be NUL-terminated and allocated for `LocalFree`, and no other code may free it.
+unsafe fn take_string(text: *mut u16) -> String {
+    // SAFETY: the caller guarantees it.
     unsafe {
+        let length = (0..usize::MAX).take_while(|at| *text.add(*at) != 0).count();
         let string = String::from_utf16_lossy(std::slice::from_raw_parts(text, length));
         LocalFree(text.cast());
         string
@@ -162,7 +226,15 @@ mod tests {
         assert_eq!(create_dir(&path, list).expect_err("it is there").kind(), io::ErrorKind::AlreadyExists);
         assert!(create_dir(&scratch.path().join("other"), "nonsense").is_err());
         // Wine stores only part of an ACL.
-        let descriptor = read_sddl(&path).expect("it can be read");
+        let descriptor = read_sddl(&File::open(path.join("file")).expect("there")).expect("it can be read");
         assert!(descriptor.starts_with("O:") && descriptor.contains("D:"), "{descriptor}");
+    }
+
+    #[test]
+    fn the_group_of_administrators_is_found_and_a_sid_has_its_alias() {
+        administrators().expect("every Windows has the group");
+        let mut system = [0x0000_0101_u32, 0x0500_0000, 18];
+        // SAFETY: this is the SID S-1-5-18.
+        assert_eq!(unsafe { sid_text(system.as_mut_ptr().cast()) }.expect("valid"), "SY");
     }
 }

@@ -7,16 +7,24 @@ use std::os::windows::ffi::OsStrExt as _;
 use std::os::windows::io::AsRawHandle as _;
 use std::path::Path;
 use std::ptr::null_mut;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
 use windows_sys::Win32::Storage::FileSystem::{
     BY_HANDLE_FILE_INFORMATION, FILE_BASIC_INFO, FileBasicInfo, GetDiskFreeSpaceExW, GetFileInformationByHandle,
     GetFileInformationByHandleEx,
 };
 use windows_sys::Win32::System::IO::DeviceIoControl;
-use windows_sys::Win32::System::Ioctl::FSCTL_SET_REPARSE_POINT;
+use windows_sys::Win32::System::Ioctl::{FSCTL_SET_REPARSE_POINT, FSCTL_SET_SPARSE};
 use windows_sys::Win32::System::SystemServices::IO_REPARSE_TAG_MOUNT_POINT;
 
 use crate::{check, wide};
+
+/// Time for which an operation is retried while another process holds the file. Virus scanners inspect every new file,
+/// and scan a large release again each time it is unpacked.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(30);
+/// The initial and the maximum delay between two attempts.
+const BUSY_BACKOFF: [Duration; 2] = [Duration::from_millis(10), Duration::from_secs(1)];
 
 /// The unique identity of a file, with its link count and change time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,22 +85,47 @@ pub fn set_junction(link: &File, target: &Path) -> io::Result<()> {
     let verbatim: Vec<u16> = r"\\?\".encode_utf16().collect();
     let data =
         junction_data(target.strip_prefix(&*verbatim).unwrap_or(&target)).ok_or(io::ErrorKind::InvalidFilename)?;
-    let length = u32::try_from(data.len()).map_err(io::Error::other)?;
-    let mut unused = 0;
-    // SAFETY: the handle is open, and `data` has `length` bytes.
-    check(unsafe {
-        let data = data.as_ptr().cast();
-        DeviceIoControl(
-            link.as_raw_handle(),
-            FSCTL_SET_REPARSE_POINT,
-            data,
-            length,
-            null_mut(),
-            0,
-            &raw mut unused,
-            null_mut(),
-        )
-    })
+    control(link, FSCTL_SET_REPARSE_POINT, &data)
+}
+
+/// Makes a file sparse, so that a write far behind its data does not first fill the gap with zeros.
+///
+/// # Errors
+///
+/// Fails if the file system has no sparse files.
+pub fn set_sparse(file: &File) -> io::Result<()> {
+    control(file, FSCTL_SET_SPARSE, &[1])
+}
+
+/// Sends a file system control code that has no output.
+fn control(file: &File, code: u32, input: &[u8]) -> io::Result<()> {
+    let (length, mut unused) = (u32::try_from(input.len()).map_err(io::Error::other)?, 0);
+    let (handle, input) = (file.as_raw_handle(), input.as_ptr().cast());
+    // SAFETY: the handle is open, and `input` has `length` bytes.
+    check(unsafe { DeviceIoControl(handle, code, input, length, null_mut(), 0, &raw mut unused, null_mut()) })
+}
+
+/// Runs an operation, and retries it with backoff while another process holds the file.
+///
+/// # Errors
+///
+/// Fails with the last error of `operation`.
+pub fn retry_if_busy<T>(mut operation: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    /// Codes of `winerror.h`: access denied, sharing violation, lock violation, directory not empty.
+    const BUSY_ERRORS: [i32; 4] = [5, 32, 33, 145];
+    let (started, [mut delay, max_delay]) = (Instant::now(), BUSY_BACKOFF);
+    loop {
+        match operation() {
+            Err(error)
+                if error.raw_os_error().is_some_and(|code| BUSY_ERRORS.contains(&code))
+                    && started.elapsed() < BUSY_TIMEOUT =>
+            {
+                sleep(delay);
+                delay = max_delay.min(delay * 2);
+            }
+            result => return result,
+        }
+    }
 }
 
 /// Builds a `REPARSE_DATA_BUFFER`: the tag, the length of the data after the 8-byte header, the byte offsets and
@@ -166,6 +199,19 @@ mod tests {
         assert_eq!(one, two);
         assert_eq!(one.links, 2);
         assert_ne!(one.index, other.index);
+    }
+
+    #[test]
+    fn a_sparse_file_takes_pieces_in_any_order() {
+        use std::os::windows::fs::{FileExt as _, MetadataExt as _};
+        const SPARSE: u32 = 0x200;
+        let file = tempfile::tempfile().expect("a file");
+        set_sparse(&file).expect("NTFS has sparse files");
+        file.set_len(1 << 30).expect("it needs no space");
+        assert_eq!(file.seek_write(b"last", (1 << 30) - 4).expect("writable"), 4);
+        // Wine accepts the request, and shows no attribute.
+        let is_wine = std::env::var_os("WINEPREFIX").is_some();
+        assert!(is_wine || file.metadata().expect("open").file_attributes() & SPARSE != 0);
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! Safe wrappers for the Win32 calls that no other crate wraps safely.
+//! Safe wrappers for the Win32 calls that no other crate wraps safely, and the rules that are built on them. The rules
+//! are here because the tests of this package run on Windows and in Wine.
 //!
 //! On other systems this crate is empty.
 
@@ -8,21 +9,30 @@ mod access;
 mod console;
 mod event_log;
 mod files;
+mod firewall;
 mod jobs;
+mod links;
 mod memory;
 mod named_event;
+mod network;
 mod processes;
 mod rights;
+mod services;
+mod trust;
 
 pub use access::{create_dir, is_administrator, listen};
 pub use console::{ConsoleEchoGuard, enable_ansi};
 pub use event_log::report_event;
-pub use files::{FileIdentity, free_bytes, identify, set_junction};
+pub use files::{FileIdentity, free_bytes, identify, retry_if_busy, set_junction, set_sparse};
+pub use firewall::FirewallRule;
 pub use jobs::JobObject;
+pub use links::{absolute_target, relative_target};
 pub use memory::free_memory;
 pub use named_event::NamedEvent;
+pub use network::is_metered;
 pub use processes::{programs, terminate, wait_for_exit};
-pub use rights::{inherited_writer, untrusted_replacer, untrusted_writer};
+pub use services::{ServiceFailure, restart_service, stop_service, wait_until_running};
+pub use trust::{PRIVATE_SDDL, PathTrust, check_path, has_untrusted_writer, is_exposed, make_private};
 
 /// Flags for `std::fs::OpenOptions`, to open directories, links themselves, and files that are shared with other
 /// processes.
@@ -49,6 +59,11 @@ fn wide(text: impl AsRef<OsStr>) -> Vec<u16> {
 /// Converts the `BOOL` that a Win32 call returned into a result.
 fn check(result: BOOL) -> io::Result<()> {
     if result == 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+}
+
+/// Converts the error code that a Win32 call returned into a result.
+fn check_code(code: u32) -> io::Result<()> {
+    if code == 0 { Ok(()) } else { Err(io::Error::from_raw_os_error(code.cast_signed())) }
 }
 
 /// Takes ownership of a handle that a Win32 call just returned. A null handle yields the error of that call.

@@ -5,11 +5,11 @@ use std::os::windows::io::{AsRawHandle as _, OwnedHandle};
 use std::ptr::null;
 
 use windows_sys::Win32::Foundation::WAIT_OBJECT_0;
-use windows_sys::Win32::System::Threading::{CreateEventW, INFINITE, SetEvent, WaitForSingleObject};
+use windows_sys::Win32::System::Threading::{CreateEventW, INFINITE, WaitForSingleObject};
 
-use crate::{check, wide};
+use crate::wide;
 
-/// A named auto-reset event. The event carries no data, and can be signalled repeatedly.
+/// A named auto-reset event. The event carries no data, and other processes can signal it repeatedly.
 #[derive(Debug)]
 pub struct NamedEvent(OwnedHandle);
 
@@ -23,16 +23,6 @@ impl NamedEvent {
         let name = wide(name);
         // SAFETY: the name is NUL-terminated, and the attributes are optional.
         crate::owned(unsafe { CreateEventW(null(), 0, 0, name.as_ptr()) }).map(Self)
-    }
-
-    /// Signals the event.
-    ///
-    /// # Errors
-    ///
-    /// Fails if `SetEvent` does.
-    pub fn signal(&self) -> io::Result<()> {
-        // SAFETY: the event is open.
-        check(unsafe { SetEvent(self.0.as_raw_handle()) })
     }
 
     /// Blocks until the event is signalled.
@@ -57,7 +47,9 @@ mod tests {
     fn a_signal_reaches_the_waiter_of_the_same_name() {
         let name = format!("updraft-test-{}", std::process::id());
         let waiting = NamedEvent::open(&name).expect("a new one");
-        NamedEvent::open(&name).expect("the same").signal().expect("it is open");
+        let same = NamedEvent::open(&name).expect("the same");
+        // SAFETY: the event is open.
+        assert_ne!(unsafe { windows_sys::Win32::System::Threading::SetEvent(same.0.as_raw_handle()) }, 0);
         waiting.wait().expect("it was made");
     }
 }

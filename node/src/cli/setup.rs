@@ -25,7 +25,7 @@ use crate::config::{
     SettingSource, SettingView, SubscriptionConfig, default_data_dir,
 };
 use crate::control::views::Schema;
-use crate::platform::owner::find_unsafe_dir;
+use crate::platform::owner::{check_service_dir, claim_data_dir, find_unsafe_dir};
 use crate::platform::{access, containers, local, service};
 use crate::runtime::failover::is_saved_key;
 use crate::runtime::startup::inspect;
@@ -87,8 +87,10 @@ pub(crate) fn run(command: SetupCommand, global: &GlobalArgs, output: &mut Outpu
     if !access::is_root() {
         return Err(CommandError::error("this user may not set up a service").with_hint(access::ELEVATION_ADVICE));
     }
+    let data_dir = default_data_dir()?;
+    claim_data_dir(&data_dir).map_err(|error| CommandError::cannot_write(&data_dir, &error))?;
     // Programs of a machine on which a node has run may rely on downloads without a token.
-    let has_run = default_data_dir()?.join("state.db").symlink_metadata().is_ok();
+    let has_run = data_dir.join("state.db").symlink_metadata().is_ok();
     let (view, next) = match command {
         SetupCommand::Seed(args) => {
             let args = *args;
@@ -126,7 +128,7 @@ pub(crate) fn run(command: SetupCommand, global: &GlobalArgs, output: &mut Outpu
             let assigned = (args.assigned || containers.is_some() && lacks_template()).then(AssignedTemplate::packaged);
             let mut flags = ConfigLayer { assigned, containers, ..args.follow.settings(args.node, global)? };
             // A machine that is set up already keeps its output to itself, as it has done so far.
-            let is_new = default_data_dir()?.join(CONFIG_NAME).symlink_metadata().is_err();
+            let is_new = data_dir.join(CONFIG_NAME).symlink_metadata().is_err();
             let reports_by_default = is_new && flags.report_output.is_none();
             flags.report_output = flags.report_output.or(is_new.then_some(true));
             let (config, text) = check(flags, unit, has_run, output)?;
@@ -208,6 +210,7 @@ fn prepare_directories(config: &EffectiveConfig) -> Result<bool, CommandError> {
     let own = own.map(|directory| (directory, is_named("subscriptions")));
     let assigned = is_named("assigned").then_some((Path::new(AssignedTemplate::PACKAGED_DIR), true));
     for (directory, is_named) in own.chain(assigned) {
+        check_service_dir(directory).map_err(|error| CommandError::cannot_write(directory, &error))?;
         if is_named && !directory.exists() {
             // The check below reports why the directory could not be created.
             has_created |= create_directory(directory, data_dir).is_ok();
@@ -241,8 +244,7 @@ fn start_service(config: &EffectiveConfig, text: &str, unit: &str, has_changed: 
         return Ok(false);
     }
     let file = data_dir.join(CONFIG_NAME);
-    let written = service::make_data_dir(data_dir)
-        .and_then(|()| access::as_owner(data_dir, || atomic::write(&file, text.as_bytes(), 0o600)));
+    let written = access::as_owner(data_dir, || atomic::write(&file, text.as_bytes(), 0o600));
     written.map_err(|error| CommandError::cannot_write(&file, &error))?;
     service::enable(unit, &file)
         .map_err(|hint| CommandError::error(format!("{unit} did not start")).with_hint(hint))?;
@@ -266,7 +268,7 @@ fn merged_text(config: &EffectiveConfig) -> Result<String, CommandError> {
         config::load(ConfigLayer { data_dir, default_role: Some(config.config.role), ..ConfigLayer::default() })?;
     let mut old = match &file.file {
         // Read with the rights of the data directory's owner, who may have replaced the file by a link.
-        Some(path) => access::as_owner(&config.config.data_dir, || std::fs::read_to_string(path))
+        Some(path) => access::as_owner(&config.config.data_dir, || config::file::read_text(path))
             .map_err(|error| CommandError::error(format!("cannot read {}: {error}", path.display())))?,
         None => String::new(),
     };

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use super::{ConfigError, ConfigLayer};
 use crate::common::bounded;
+use crate::platform::owner;
 
 /// Maximum size of the configuration file. Bounds the cost of a wrong path, such as a disk image or a device.
 const MAX_FILE_BYTES: u64 = 256 * 1024;
@@ -23,12 +24,17 @@ pub struct ConfigProblem {
 
 /// Reads the file. Returns `None` if it does not exist.
 pub(super) fn read(path: &Path) -> Result<Option<ConfigLayer>, ConfigError> {
-    let text = match bounded::read_text(path, MAX_FILE_BYTES) {
+    let text = match read_text(path) {
         Ok(text) => text,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         Err(source) => return Err(ConfigError::Unreadable { file: path.to_owned(), source }),
     };
     parse(&text).map(Some).map_err(|problem| ConfigError::Invalid { file: path.to_owned(), problem })
+}
+
+/// Reads the file's text.
+pub(crate) fn read_text(path: &Path) -> std::io::Result<String> {
+    bounded::decode(bounded::read_open(owner::open_settings(path)?, MAX_FILE_BYTES)?)
 }
 
 /// Parses the file's text.

@@ -10,7 +10,7 @@ use crate::control::views::{GateVerdict, GateView, Reachability};
 use crate::engine::io::StartMethod;
 use crate::installer::{InstallDir, is_system_command};
 use crate::notifier;
-use crate::platform::{access, file, service};
+use crate::platform::{access, file, firewall, service};
 
 /// Free disk space, in bytes, below which the doctor warns. Below `FULL_DISK_BYTES`, nothing can be published.
 const LOW_DISK_BYTES: u64 = 1 << 30;
@@ -126,13 +126,13 @@ pub(super) fn check_updates(facts: &NodeFacts<'_>, found: &mut FindingList) {
 
 pub(super) fn modes(facts: &NodeFacts<'_>, found: &mut FindingList) {
     let mut wrong: Vec<String> = Vec::new();
-    for (path, mode) in [(facts.keys.directory().to_owned(), "700"), (facts.data_dir.join("node.key"), "600")] {
+    for path in [facts.keys.directory().to_owned(), facts.data_dir.join("node.key")] {
         if file::is_exposed(&path) {
-            wrong.push(format!("chmod {mode} {}", path.display()));
+            wrong.push(file::make_private_command(&path));
         }
     }
     let keys = facts.listed.iter().filter(|entry| entry.exposed);
-    wrong.extend(keys.map(|entry| format!("chmod 600 {}", entry.path.display())));
+    wrong.extend(keys.map(|entry| file::make_private_command(&entry.path)));
     if wrong.is_empty() {
         found.ok("private keys are readable by their owner alone");
     }
@@ -174,6 +174,19 @@ pub(super) fn check_alarms(facts: &NodeFacts<'_>, found: &mut FindingList) {
     let warnings = facts.status().into_iter().flat_map(|status| &status.warnings);
     for warning in warnings.filter(|warning| warning.starts_with(notifier::ERROR_PREFIX)) {
         found.warn(warning, "correct [[notify]] in updraft.toml, and restart the node");
+    }
+}
+
+/// Checks that the firewall has the rules that the node's service sets for itself.
+pub(super) fn check_firewall(facts: &NodeFacts<'_>, found: &mut FindingList) {
+    let Ok(config) = facts.configuration().map(|effective| effective.config) else { return };
+    match firewall::missing_rules(facts.data_dir, &config.listen, &config.http_servers(), config.mdns).as_deref() {
+        None => {}
+        Some([]) => found.ok("the firewall has a rule for each port of the node"),
+        Some(missing) => found.warn(
+            format!("other machines cannot connect, because the firewall lacks these rules: {}", missing.join("; ")),
+            "restart the service, which sets its rules; if they are still missing, its log says why",
+        ),
     }
 }
 

@@ -10,13 +10,13 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt as _};
-use tokio::process::{Child, ChildStderr, ChildStdout, Command};
+use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use updraft_protocol::limits::MAX_OUTPUT_BYTES;
 
 use super::access;
-use super::process::{ProcessGroup, describe_exit, resolve_program, was_terminated};
+use super::process::{ProcessGroup, describe_exit, output_reader, resolve_program, was_terminated};
 use super::service::NOTIFY_VARIABLE;
 
 /// Grace period between TERM and KILL.
@@ -101,13 +101,13 @@ async fn read_some(pipe: &mut Option<impl AsyncRead + Unpin>, buffer: &mut [u8])
 }
 
 /// The output pipes of a command, and the tail that was read from them.
-struct CommandOutput {
-    out: Option<ChildStdout>,
-    err: Option<ChildStderr>,
+struct CommandOutput<Out, Err> {
+    out: Option<Out>,
+    err: Option<Err>,
     tail: OutputTail,
 }
 
-impl CommandOutput {
+impl<Out: AsyncRead + Unpin, Err: AsyncRead + Unpin> CommandOutput<Out, Err> {
     /// Waits for output on either pipe, and appends it to the tail. Cancel safe.
     async fn read_next(&mut self) {
         let (mut out, mut err) = ([0; 1024], [0; 1024]);
@@ -163,7 +163,8 @@ pub(crate) async fn run(spec: &CommandSpec<'_>) -> CommandOutcome {
             return CommandOutcome { was_started: false, ..CommandOutcome::failed(reason) };
         }
     };
-    let mut output = CommandOutput { out: child.stdout.take(), err: child.stderr.take(), tail: OutputTail::default() };
+    let (out, err) = (child.stdout.take().and_then(output_reader), child.stderr.take().and_then(output_reader));
+    let mut output = CommandOutput { out, err, tail: OutputTail::default() };
     let status = loop {
         tokio::select! {
             // Endless output must not starve the deadline.

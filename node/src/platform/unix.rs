@@ -11,6 +11,7 @@ pub(crate) mod durable;
 pub(crate) mod entry_point;
 mod fd_passing;
 pub(crate) mod file;
+pub(crate) mod firewall;
 pub(crate) mod in_use;
 pub(crate) mod left_running;
 pub(crate) mod link;

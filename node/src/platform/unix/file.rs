@@ -208,3 +208,8 @@ pub(crate) fn reserve(file: &File, length: u64) -> io::Result<()> {
         _ => Ok(()),
     }
 }
+
+/// The command that closes an exposed path to other users.
+pub(crate) fn make_private_command(path: &Path) -> String {
+    format!("chmod {} {}", if path.is_dir() { "700" } else { "600" }, path.display())
+}

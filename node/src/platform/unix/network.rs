@@ -113,6 +113,11 @@ pub(crate) fn port_advice(port: &str, error: ErrorKind) -> Option<String> {
     }
 }
 
+/// Whether the machine's connection is metered. Always `None`: the kernel does not know.
+pub(crate) fn is_metered() -> Option<bool> {
+    None
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -23,6 +23,10 @@ const STICKY: u32 = 0o1000;
 /// The user id that Linux shows for a file whose owner does not exist in this user namespace.
 const OVERFLOW_UID: u32 = 65_534;
 
+/// The paths in an install directory that only this system checks. None, because the check of a subdirectory covers the
+/// directory itself.
+pub(crate) const CHECKED_NAMES: &[&str] = &[];
+
 /// Error for a directory that another user can change. A node that runs as root must not write there, because that user
 /// could redirect the writes with symbolic links.
 #[derive(Debug, thiserror::Error)]
@@ -42,6 +46,23 @@ pub struct UnsafeDirectory {
 /// as root.
 pub(crate) fn find_unsafe_dir(path: &Path) -> io::Result<Option<UnsafeDirectory>> {
     if is_root() { TrustedOwners::system().find_unsafe(path) } else { Ok(None) }
+}
+
+/// Opens a node's configuration file.
+pub(crate) fn open_settings(path: &Path) -> io::Result<fs::File> {
+    fs::File::open(path)
+}
+
+/// Does nothing: the package makes the data directory of the service, where no other user can.
+#[expect(clippy::unnecessary_wraps, reason = "elsewhere it can fail")]
+pub(crate) fn claim_data_dir(_: &Path) -> io::Result<()> {
+    Ok(())
+}
+
+/// Accepts any directory for the service, which does not run as root.
+#[expect(clippy::unnecessary_wraps, reason = "elsewhere it can fail")]
+pub(crate) fn check_service_dir(_: &Path) -> io::Result<()> {
+    Ok(())
 }
 
 /// The ids of the users who may own a directory that root writes in, and its ancestors.

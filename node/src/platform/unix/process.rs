@@ -112,3 +112,9 @@ fn signal(child: &Child, signal: Signal) {
         let _ = kill_process(pid, signal);
     }
 }
+
+/// Returns a reader for an output pipe of a child process: the pipe itself.
+#[expect(clippy::unnecessary_wraps, reason = "elsewhere it can fail")]
+pub(crate) fn output_reader<T>(pipe: T) -> Option<T> {
+    Some(pipe)
+}

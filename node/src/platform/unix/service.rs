@@ -132,12 +132,6 @@ pub(crate) fn full_name(text: &str) -> Result<String, String> {
     Ok(if text.contains('.') { text.to_owned() } else { format!("{text}.service") })
 }
 
-/// Does nothing: on Unix, the package has already created the data directory of the node's service.
-#[expect(clippy::unnecessary_wraps, reason = "elsewhere it can fail")]
-pub(crate) fn make_data_dir(_: &Path) -> io::Result<()> {
-    Ok(())
-}
-
 fn systemctl(arguments: &[&str]) -> bool {
     Command::new("systemctl").args(arguments).status().is_ok_and(|status| status.success())
 }

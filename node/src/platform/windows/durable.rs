@@ -2,6 +2,8 @@
 
 use std::io;
 
+use updraft_platform_windows::retry_if_busy;
+
 use super::dir::Dir;
 use super::file::FileKind;
 
@@ -15,7 +17,8 @@ fn sync_below(directory: &Dir) -> io::Result<()> {
     for entry in directory.entries()? {
         match entry? {
             (name, FileKind::Directory) => sync_below(&directory.dir(&name)?)?,
-            (name, FileKind::File) => directory.write(&name)?.sync_all()?,
+            // A virus scanner opens each file as soon as it is written.
+            (name, FileKind::File) => retry_if_busy(|| directory.write(&name))?.sync_all()?,
             _ => {}
         }
     }

@@ -3,19 +3,20 @@
 //! If the service is a launcher, the node is a child process, which is made part of the service by [`adopt`].
 
 use std::ffi::OsString;
-use std::io;
 use std::process::ExitCode;
 use std::sync::OnceLock;
 use std::time::Duration;
 
 use tokio::process::Command;
 use tokio::sync::Notify;
-use updraft_platform_windows::{CREATE_NO_WINDOW, NamedEvent};
+use updraft_platform_windows::CREATE_NO_WINDOW;
 use windows_service::service::{
     ServiceControl, ServiceControlAccept, ServiceExitCode, ServiceState, ServiceStatus, ServiceType,
 };
 use windows_service::service_control_handler::{self, ServiceControlHandlerResult, ServiceStatusHandle};
 use windows_service::{define_windows_service, service_dispatcher};
+
+use super::{launcher_pipe, msi};
 
 /// Time that the service may take to stop. A node with a large database is slow to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(300);
@@ -39,6 +40,9 @@ define_windows_service!(begin, serve);
 
 /// Runs `program` with the arguments of this process, as a service if they end with `--service`. Returns its exit code.
 pub(crate) fn run(program: fn(Vec<OsString>) -> u8) -> ExitCode {
+    if std::env::args_os().nth(1).is_some_and(|first| first == msi::INSTALLER_FLAG) {
+        return msi::run(std::env::args_os().skip(2)).into();
+    }
     PROGRAM.get_or_init(|| program);
     // The name matters only if several services share a process. The call fails if a user started the program by hand.
     if has_service_flag() && service_dispatcher::start("", begin).is_ok() {
@@ -87,17 +91,14 @@ pub(super) fn service_pid() -> Option<String> {
     std::env::var(SERVICE_PID_VARIABLE).ok()
 }
 
-/// Opens the named event that signals a node to reload its configuration. `pid` is the process id of the node's Windows
-/// service.
-pub(super) fn reload_event(pid: &str) -> io::Result<NamedEvent> {
-    NamedEvent::open(&format!("updraft-reload-{pid}"))
-}
-
 /// Makes a child process part of this service, if this process is a service.
 pub(crate) fn adopt(command: &mut Command) {
     if SERVICE.get().is_some() {
         // A service has no console. Without this flag, each program that it starts would open a hidden window.
         command.env(SERVICE_PID_VARIABLE, std::process::id().to_string()).creation_flags(CREATE_NO_WINDOW);
+        if let Err(error) = launcher_pipe::offer(command) {
+            tracing::warn!(%error, "the node will get no requests: a stop terminates it, and a reload does nothing");
+        }
     }
 }
 

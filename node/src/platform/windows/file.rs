@@ -4,28 +4,25 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Seek as _, SeekFrom};
 use std::os::windows::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::Path;
-use std::thread::sleep;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use updraft_platform_windows as windows;
-use updraft_platform_windows::{FILE_FLAG_BACKUP_SEMANTICS, FILE_FLAG_OPEN_REPARSE_POINT, FILE_READ_ATTRIBUTES};
+use updraft_platform_windows::{
+    FILE_FLAG_BACKUP_SEMANTICS, FILE_FLAG_OPEN_REPARSE_POINT, FILE_READ_ATTRIBUTES, PRIVATE_SDDL, retry_if_busy,
+};
 
-use super::owner::find_unsafe_dir;
+use super::owner::{record_created, require_private};
 pub(crate) use crate::platform::common::{FileKind, FileStat, FreeSpace, WRITE_CHUNK_BYTES, bytes_below};
 
 /// The Unix epoch as a Windows file time: units of 100 ns from 1601 to 1970.
 const EPOCH: i128 = 116_444_736_000_000_000;
 
-/// ACL of a private directory: full access for `SYSTEM`, administrators and the owner.
-const PRIVATE_SDDL: &str = "D:P(A;OICI;FA;;;SY)(A;OICI;FA;;;BA)(A;OICI;FA;;;OW)";
 /// ACL of a public directory: full access for `SYSTEM`, administrators and the owner; all users may read and execute.
 const PUBLIC_SDDL: &str = "D:P(A;OICI;FA;;;SY)(A;OICI;FA;;;BA)(A;OICI;FA;;;OW)(A;OICI;0x1200a9;;;BU)";
 
-/// Time for which an operation is retried while another process holds the file. Virus scanners inspect every new file,
-/// and scan a large release again each time it is unpacked.
-const BUSY_TIMEOUT: Duration = Duration::from_secs(30);
-/// The initial and the maximum delay between two attempts.
-const BUSY_BACKOFF: [Duration; 2] = [Duration::from_millis(10), Duration::from_secs(1)];
+/// Size in bytes from which a reserved file is sparse. Before a write, NTFS fills a plain file with zeros up to that
+/// place, so an artifact whose pieces arrive in any order would be written twice. Smaller files keep their reservation.
+const SPARSE_FROM_BYTES: u64 = 64 << 20;
 
 /// Positional reads and writes. A read leaves the file's cursor unchanged.
 pub(crate) trait FileExt {
@@ -110,21 +107,22 @@ pub(crate) fn create_new(path: &Path, _: u32) -> io::Result<File> {
 pub(crate) fn create_private_dirs(path: &Path) -> io::Result<()> {
     match windows::create_dir(path, PRIVATE_SDDL) {
         // For the root of a drive, Windows reports that access is denied.
-        Err(_) if path.is_dir() => {}
+        Err(_) if path.is_dir() => return require_private(path),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             create_private_dirs(path.parent().ok_or(error)?)?;
             windows::create_dir(path, PRIVATE_SDDL)?;
         }
         created => created?,
     }
+    record_created(path)?;
     // Every user may create a directory in `%ProgramData%`, and rename entries in most directories of `C:`.
-    find_unsafe_dir(path)?.map_or(Ok(()), |others| Err(io::Error::other(others)))
+    require_private(path)
 }
 
 /// Creates a directory that all users may read and only the owner may write in. If the parent's ACL lets no other user
 /// write, the directory inherits that ACL.
 pub(crate) fn create_public_dir(path: &Path) -> io::Result<()> {
-    if path.parent().is_some_and(|parent| matches!(windows::inherited_writer(parent), Ok(None))) {
+    if path.parent().is_some_and(|parent| matches!(windows::has_untrusted_writer(parent), Ok(false))) {
         fs::create_dir(path)
     } else {
         windows::create_dir(path, PUBLIC_SDDL)
@@ -173,28 +171,16 @@ pub(crate) fn set_capabilities(_: &File, _: &[u8]) -> io::Result<bool> {
     Ok(false)
 }
 
-/// Whether users other than the owner may access a path. Always false: files inherit the ACL of the data directory.
-pub(crate) fn is_exposed(_: &Path) -> bool {
-    false
+/// Whether users other than the owner and administrators may access a path.
+pub(crate) fn is_exposed(path: &Path) -> bool {
+    windows::is_exposed(path).unwrap_or(false)
 }
 
-/// Runs an operation, and retries it with backoff while another process holds the file.
-fn retry_if_busy(operation: impl Fn() -> io::Result<()>) -> io::Result<()> {
-    /// Codes of `winerror.h`: access denied, sharing violation, lock violation, directory not empty.
-    const BUSY_ERRORS: [i32; 4] = [5, 32, 33, 145];
-    let (started, [mut delay, max_delay]) = (Instant::now(), BUSY_BACKOFF);
-    loop {
-        match operation() {
-            Err(error)
-                if error.raw_os_error().is_some_and(|code| BUSY_ERRORS.contains(&code))
-                    && started.elapsed() < BUSY_TIMEOUT =>
-            {
-                sleep(delay);
-                delay = max_delay.min(delay * 2);
-            }
-            result => return result,
-        }
-    }
+/// The commands that close an exposed path to other users, in PowerShell.
+pub(crate) fn make_private_command(path: &Path) -> String {
+    let (rights, path) = (if path.is_dir() { "(OI)(CI)F" } else { "F" }, path.display());
+    let grants = ["18", "32-544"].map(|sid| format!("'*S-1-5-{sid}:{rights}'")).join(" ");
+    format!("icacls '{path}' /reset; icacls '{path}' /inheritance:r /grant {grants} '*S-1-3-4:{rights}'")
 }
 
 /// Moves a file or directory. An existing file at `to` is replaced.
@@ -233,7 +219,11 @@ pub(crate) fn free_space(path: &Path) -> io::Result<FreeSpace> {
     Ok(FreeSpace { bytes: windows::free_bytes(path)?, inodes: None })
 }
 
-/// Reserves the first `length` bytes of a file on its disk.
+/// Reserves the first `length` bytes of a file on its disk. A large file only gets that length.
 pub(crate) fn reserve(file: &File, length: u64) -> io::Result<()> {
+    if length >= SPARSE_FROM_BYTES {
+        // FAT has no sparse files.
+        let _ = windows::set_sparse(file);
+    }
     if file.metadata()?.len() < length { file.set_len(length) } else { Ok(()) }
 }

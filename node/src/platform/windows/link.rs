@@ -11,7 +11,9 @@ use std::os::windows::fs::{OpenOptionsExt as _, symlink_file};
 use std::path::{Component, Path, PathBuf};
 use std::time::SystemTime;
 
-use updraft_platform_windows::{FILE_FLAG_BACKUP_SEMANTICS, FILE_FLAG_OPEN_REPARSE_POINT, set_junction};
+use updraft_platform_windows::{
+    FILE_FLAG_BACKUP_SEMANTICS, FILE_FLAG_OPEN_REPARSE_POINT, absolute_target, relative_target, set_junction,
+};
 
 use crate::common::atomic::steps::{DiskStep, emit_step};
 use crate::common::atomic::{parent_of, persist, with_temp_name, write};
@@ -71,11 +73,11 @@ fn open(link: &Path) -> io::Result<File> {
 
 /// Creates a junction if `target` is a directory, or else a symbolic link, which only administrators may create.
 pub(super) fn create(link: &Path, target: &Path) -> io::Result<()> {
-    let full = parent_of(link).join(target);
+    let full = absolute_target(parent_of(link), target)?;
     if full.is_dir() {
-        create_junction(link, &full)?
+        create_junction(link, &full)?;
     } else {
-        symlink_file(target, link)?
+        symlink_file(full, link)?;
     }
     // Wine reports success without creating a link.
     fs::symlink_metadata(link).map(drop)
@@ -115,18 +117,5 @@ pub(crate) fn follow(link: &Path) -> PathBuf {
 
 /// The target of a link, relative to the link's directory, with `/` as the separator.
 pub(super) fn target(link: &Path) -> io::Result<String> {
-    let target = fs::read_link(link)?;
-    let text = |path: &Path| path.to_string_lossy().replace('\\', "/");
-    if target.is_relative() {
-        return Ok(text(&target));
-    }
-    let parent = parent_of(link).to_string_lossy().into_owned();
-    let parent = Path::new(parent.strip_prefix(r"\\?\").unwrap_or(&parent));
-    let shared = parent.ancestors().find(|dir| target.starts_with(dir));
-    let Some((up, down)) = shared.and_then(|shared| {
-        Some((parent.strip_prefix(shared).ok()?.components().count(), target.strip_prefix(shared).ok()?))
-    }) else {
-        return Ok(text(&target));
-    };
-    Ok("../".repeat(up) + &text(down))
+    Ok(relative_target(parent_of(link), &fs::read_link(link)?))
 }

@@ -177,12 +177,16 @@ fn instance(name: &str, first: bool) -> io::Result<NamedPipeServer> {
     listen(ServerOptions::new().first_pipe_instance(first), OsStr::new(name), PIPE_SDDL)
 }
 
+/// Creates a pipe with a random name, and returns that name too. Must be called within a tokio runtime.
+pub(super) fn create_pipe() -> io::Result<(String, NamedPipeServer)> {
+    let name = format!(r"\\.\pipe\updraft-{:016x}", getrandom::u64().map_err(io::Error::other)?);
+    instance(&name, true).map(|pipe| (name, pipe))
+}
+
 impl ControlListener {
     /// Makes the pipe of the node in `data_dir`, whose lock the caller holds. Must be called within a tokio runtime.
     pub(crate) fn bind(data_dir: &Path) -> io::Result<Self> {
-        let number = getrandom::u64().map_err(io::Error::other)?;
-        let (name, file) = (format!(r"\\.\pipe\updraft-{number:016x}"), socket_path(data_dir));
-        let next = instance(&name, true)?;
+        let ((name, next), file) = (create_pipe()?, socket_path(data_dir));
         atomic::write(&file, name.as_bytes(), 0o600)?;
         Ok(Self { name, next, file })
     }

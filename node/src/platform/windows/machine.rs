@@ -28,6 +28,11 @@ fn data_dir_in(variable: &str) -> Option<PathBuf> {
     base.map(|base| base.join("Updraft"))
 }
 
+/// The data directory of the service.
+pub(super) fn service_data_dir() -> Option<PathBuf> {
+    data_dir_in(SERVICE_DATA_VARIABLE)
+}
+
 /// The default data directory: `%ProgramData%\Updraft` for administrators, else `%LocalAppData%\Updraft`.
 pub(crate) fn data_dir() -> Option<PathBuf> {
     data_dir_in(if access::is_root() { SERVICE_DATA_VARIABLE } else { USER_DATA_VARIABLE })
@@ -36,7 +41,7 @@ pub(crate) fn data_dir() -> Option<PathBuf> {
 /// Returns a hint to run as an administrator if the user's `data_dir` holds no node but the system service's data
 /// directory exists. Returns `None` otherwise.
 pub(crate) fn sudo_hint(data_dir: &Path) -> Option<String> {
-    let service = data_dir_in(SERVICE_DATA_VARIABLE).filter(|service| service.exists())?;
+    let service = service_data_dir().filter(|service| service.exists())?;
     let is_own = !access::is_root() && self::data_dir().as_deref() == Some(data_dir);
     is_own.then(|| {
         let path = service.display();

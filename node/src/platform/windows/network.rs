@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use ipconfig::{Adapter, get_adapters};
 
+pub(crate) use updraft_platform_windows::is_metered;
+
 /// Prefix of the description of adapters that Windows creates for virtual machines and containers.
 const VIRTUAL_ADAPTER: &str = "Hyper-V Virtual Ethernet";
 

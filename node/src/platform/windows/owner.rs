@@ -1,38 +1,153 @@
-//! Ownership check for a node with administrator rights, which may write and delete only in directories that no other
-//! user can change. Such a user could make the node run their program, or plant a junction.
+//! Applies the rule of trust (decision 64): a node with administrator rights reads settings, writes and runs programs
+//! only where no other user can change anything. Such a user could make the node run their program.
 
-use std::fs;
+use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use updraft_platform_windows::{untrusted_replacer, untrusted_writer};
+use updraft_platform_windows::{PathTrust, check_path, make_private};
+use windows_registry::LOCAL_MACHINE;
 
 use super::access::is_root;
+use super::file::{FileStat, create_private_dirs, create_public_dir, rename};
+use super::machine::service_data_dir;
+use super::service;
 
-/// Error for a directory that another user can change. A node with administrator rights must not write there.
+/// The paths in an install directory that only this system checks, beginning with the directory itself. Users may add
+/// to many directories that they cannot replace, and a junction that is retargeted keeps its owner.
+pub(crate) const CHECKED_NAMES: &[&str] = &["", "current", "shared"];
+
+/// Registry key and value with the file id of the service's data directory. The owner does not prove who made that
+/// directory: a user can move one there that belongs to the system, such as from that user's own profile.
+const RECORD_KEY: &str = r"SOFTWARE\Updraft";
+const RECORD_VALUE: &str = "DataDirectory";
+
+/// Error for a path that another user can change. The advice never is to take it over: what that user has put there
+/// would stay.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{path} can be changed by others ({who}): a node that runs as administrator installs only where no other user can write; choose a directory that does not exist yet, or run `takeown /a /f \"{path}\"` and `icacls \"{path}\" /inheritance:r /grant *S-1-5-18:(OI)(CI)F *S-1-5-32-544:(OI)(CI)F *S-1-5-32-545:(OI)(CI)RX`"
+    "{path} {problem}: a node that runs as administrator uses nothing that other users can change; rename or remove it, or choose a directory that does not exist yet"
 )]
 pub struct UnsafeDirectory {
     path: PathBuf,
-    /// The user or group that can change the directory, as its SID or SDDL alias.
-    who: String,
+    problem: String,
 }
 
-/// Finds a directory through which another user could write in `path` or replace it. Always returns `None` unless this
-/// process has administrator rights.
+impl UnsafeDirectory {
+    /// Returns the error for a path that is not trusted; `None` if the path is trusted or missing.
+    fn of(trust: PathTrust) -> Option<Self> {
+        match trust {
+            PathTrust::Trusted | PathTrust::Missing { .. } => None,
+            PathTrust::ForeignOwner { path, who } => Some(Self { path, problem: format!("belongs to {who}") }),
+            PathTrust::Writable { path, who } => Some(Self { path, problem: format!("can be changed by {who}") }),
+        }
+    }
+}
+
+/// Fails unless the path exists and is trusted.
+fn require(trust: PathTrust) -> io::Result<()> {
+    if trust == PathTrust::Trusted {
+        return Ok(());
+    }
+    Err(UnsafeDirectory::of(trust).map_or_else(|| io::ErrorKind::NotFound.into(), io::Error::other))
+}
+
+/// Finds a component of `path` that another user can change. Always returns `None` unless this process has
+/// administrator rights.
+///
+/// A missing directory that another user could create is created here, so that the result stays true.
 pub(crate) fn find_unsafe_dir(path: &Path) -> io::Result<Option<UnsafeDirectory>> {
     if !is_root() {
         return Ok(None);
     }
-    for ancestor in path.ancestors() {
-        let Ok(real) = fs::canonicalize(ancestor) else { continue };
-        // A directory that does not exist yet is created with an ACL of its own.
-        let who = if ancestor == path { untrusted_writer(&real)? } else { untrusted_replacer(&real)? };
-        if let Some(who) = who {
-            return Ok(Some(UnsafeDirectory { path: ancestor.to_owned(), who }));
+    let mut trust = check_path(path)?;
+    if let PathTrust::Missing { path: missing, is_contested: true } = &trust {
+        let created = create_public_dir(missing);
+        trust = check_path(path)?;
+        if matches!(trust, PathTrust::Missing { is_contested: true, .. }) {
+            return Err(created.err().unwrap_or_else(|| io::ErrorKind::NotFound.into()));
         }
     }
-    Ok(None)
+    Ok(UnsafeDirectory::of(trust))
+}
+
+/// Fails if `path` is missing or another user can change it, and this process has administrator rights.
+pub(super) fn require_trusted(path: &Path) -> io::Result<()> {
+    if is_root() { require(check_path(path)?) } else { Ok(()) }
+}
+
+/// Whether `path` is the data directory of the service, and this process has the rights to use it.
+fn is_service_dir(path: &Path) -> bool {
+    service_data_dir().is_some_and(|own| own.as_os_str().eq_ignore_ascii_case(path)) && is_root()
+}
+
+fn file_id(path: &Path) -> io::Result<String> {
+    FileStat::at(path).map(|FileStat { id: (volume, index), .. }| format!("{volume:x}-{index:x}"))
+}
+
+/// Records `directory` as one that Updraft has made, if it is the data directory of the service.
+pub(super) fn record_created(directory: &Path) -> io::Result<()> {
+    if is_service_dir(directory) {
+        LOCAL_MACHINE.create(RECORD_KEY)?.set_string(RECORD_VALUE, file_id(directory)?)?;
+    }
+    Ok(())
+}
+
+/// Like [`require_trusted`], for a directory with secrets. In the data directory of the service, ACLs are repaired
+/// instead, and no entry may belong to another user.
+pub(super) fn require_private(directory: &Path) -> io::Result<()> {
+    let directory = std::path::absolute(directory)?;
+    // Each download checks a subdirectory, and should not wait for a scan of all files.
+    if let Some(own) = directory.ancestors().find(|ancestor| is_service_dir(ancestor))
+        && (own == directory || require_trusted(&directory).is_err())
+    {
+        require(make_private(own)?)?;
+    }
+    require_trusted(&directory)
+}
+
+/// Opens a node's configuration file, unless another user has made it or can change it.
+pub(crate) fn open_settings(path: &Path) -> io::Result<File> {
+    // Without a file, the directory is checked when the node opens it.
+    path.symlink_metadata()?;
+    path.parent().map_or(Ok(()), require_private)?;
+    require_trusted(path)?;
+    File::open(path)
+}
+
+/// Makes the directory in which the node's service keeps its data. Every user may create that name first, so a
+/// directory or link of another user is moved aside. Any other that Updraft has not made is refused, because it may
+/// hold keys.
+pub(crate) fn claim_data_dir(data_dir: &Path) -> io::Result<()> {
+    let is_foreign = match check_path(data_dir)? {
+        PathTrust::ForeignOwner { path, .. } => path == data_dir,
+        PathTrust::Writable { path, .. } => path == data_dir && path.is_symlink(),
+        PathTrust::Trusted | PathTrust::Missing { .. } => false,
+    };
+    if is_foreign {
+        let aside = data_dir.with_extension(format!("untrusted-{:08x}", getrandom::u32().map_err(io::Error::other)?));
+        rename(data_dir, &aside)?;
+        tracing::warn!("another user has made {}; it is now {}, and is not used", data_dir.display(), aside.display());
+    }
+    create_private_dirs(data_dir)?;
+    // The directory of an existing service is in use already, and version 0.1.0 kept no record.
+    if service::exists() { record_created(data_dir) } else { require_recorded(data_dir) }
+}
+
+/// Fails unless Updraft has made the data directory of the service.
+fn require_recorded(data_dir: &Path) -> io::Result<()> {
+    let id = file_id(data_dir)?;
+    if LOCAL_MACHINE.open(RECORD_KEY).and_then(|key| key.get_string(RECORD_VALUE)).is_ok_and(|own| own == id) {
+        return Ok(());
+    }
+    Err(io::Error::other(format!(
+        "Updraft has not made {} and another user may have: rename it. Only if you have made it and all its files \
+         yourself, run `reg add HKLM\\{RECORD_KEY} /v {RECORD_VALUE} /d {id} /f`",
+        data_dir.display()
+    )))
+}
+
+/// Checks a directory that `updraft setup` is about to give to the service, before anything is created below it.
+pub(crate) fn check_service_dir(directory: &Path) -> io::Result<()> {
+    find_unsafe_dir(directory)?.map_or(Ok(()), |others| Err(io::Error::other(others)))
 }

@@ -1,13 +1,19 @@
 //! Child processes, and how their lifetime is tied to this process.
 
-use std::io;
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::os::windows::io::AsHandle;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 
+use bytes::Bytes;
+use tokio::io::AsyncRead;
 use tokio::process::{Child, Command};
+use tokio_util::io::StreamReader;
 use updraft_platform_windows::{JobObject, terminate, wait_for_exit};
 
-use super::entry_point::reload_event;
+use super::launcher_pipe::{self, LauncherRequest};
+use super::owner::require_trusted;
 
 /// Code of `winerror.h` for a program that another process has open and does not share.
 const ERROR_SHARING_VIOLATION: i32 = 32;
@@ -31,8 +37,10 @@ pub(crate) fn resolve_program(directory: &Path, program: &str) -> PathBuf {
 pub(crate) struct ProcessGroup(Option<JobObject>);
 
 impl ProcessGroup {
-    /// Starts a command in a new group. Fails with `ExecutableFileBusy` while a virus scanner holds the program.
+    /// Starts a command in a new group. Fails with `ExecutableFileBusy` while a virus scanner holds the program, and
+    /// if another user can change the working directory, from which programs and libraries are loaded.
     pub(crate) fn start(command: &mut Command) -> io::Result<(Child, Self)> {
+        command.as_std().get_current_dir().map_or(Ok(()), require_trusted)?;
         let child = command.spawn().map_err(|error| match error.raw_os_error() {
             Some(ERROR_SHARING_VIOLATION) => io::ErrorKind::ExecutableFileBusy.into(),
             _ => error,
@@ -63,6 +71,21 @@ impl Drop for ProcessGroup {
     fn drop(&mut self) {
         self.kill();
     }
+}
+
+/// Returns a reader for an output pipe of a child process. A process that the child leaves running keeps the pipe open,
+/// and a read cannot be cancelled. So a thread of its own reads: a runtime that stops would wait for one of tokio's.
+pub(crate) fn output_reader(pipe: impl AsHandle) -> Option<impl AsyncRead + Unpin> {
+    let mut pipe = File::from(pipe.as_handle().try_clone_to_owned().ok()?);
+    let (sender, mut receiver) = tokio::sync::mpsc::channel::<io::Result<Bytes>>(1);
+    let relay = move || {
+        let mut buffer = [0; 4096];
+        while let Ok(count @ 1..) = pipe.read(&mut buffer)
+            && sender.blocking_send(Ok(Bytes::copy_from_slice(&buffer[..count]))).is_ok()
+        {}
+    };
+    std::thread::Builder::new().spawn(relay).ok()?;
+    Some(StreamReader::new(futures::stream::poll_fn(move |context| receiver.poll_recv(context))))
 }
 
 /// Whether a process was ended from outside, by Ctrl-C.
@@ -108,12 +131,12 @@ pub(crate) fn exec_program(program: &Path, arguments: &[String]) -> io::Error {
 /// Signals the node of this service to reload its configuration.
 pub(crate) fn request_reload(_: &Child) {
     // A node that is not listening yet reads the configuration anyway.
-    let _ = reload_event(&std::process::id().to_string()).and_then(|event| event.signal());
+    launcher_pipe::send(LauncherRequest::Reload);
 }
 
-/// Stops the child process by killing it. A node can safely be killed at any moment.
+/// Asks the node of this service to stop. Kills a node that does not listen, which is safe at any moment.
 pub(crate) fn request_stop(child: &Child) {
-    if let Some(id) = child.id() {
+    if let Some(id) = child.id().filter(|_| !launcher_pipe::send(LauncherRequest::Stop)) {
         // A failure means that the process has exited already.
         let _ = terminate(id);
     }

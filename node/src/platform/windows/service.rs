@@ -4,11 +4,10 @@ use std::env;
 use std::ffi::{OsStr, OsString};
 use std::io::{self, Write};
 use std::path::Path;
-use std::process::{Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use updraft_platform_windows::report_event;
+use updraft_platform_windows::{report_event, restart_service, stop_service, wait_until_running};
 use windows_registry::LOCAL_MACHINE;
 use windows_service::service::{
     Service, ServiceAccess, ServiceAction, ServiceActionType, ServiceErrorControl, ServiceFailureActions,
@@ -18,7 +17,6 @@ use windows_service::service_manager::{ServiceManager, ServiceManagerAccess};
 
 pub(crate) use super::entry_point::adopt;
 use super::entry_point::{SERVICE_FLAG, is_service};
-use super::file::create_private_dirs;
 use super::local::connect;
 use super::owner::find_unsafe_dir;
 use crate::platform::command::{CommandOutcome, CommandSpec, ServiceHealth};
@@ -29,11 +27,9 @@ pub(crate) const APP_DIRECTORY: &str = "C:/Apps/{product}";
 pub(crate) const APP_SERVICE: Option<&str> = None;
 
 /// The name of the node's own service, of its firewall rules, and of its events.
-const NAME: &str = "Updraft";
+pub(super) const NAME: &str = "Updraft";
 /// Directory for releases of the node itself, beside the program that the service runs.
 const UPDATES_DIR: &str = "updates";
-/// The port on which nodes listen.
-const PORT: u16 = 4880;
 /// The message file that the Windows event log uses to display the node's events. Its message for `EVENT_ID` consists
 /// of the event's text alone.
 const EVENT_MESSAGE_FILE: &str = r"%SystemRoot%\System32\EventCreate.exe";
@@ -41,13 +37,7 @@ const EVENT_ID: u32 = 1;
 /// Registry key that registers the node as an event source.
 const EVENT_SOURCE_KEY: &str = r"SYSTEM\CurrentControlSet\Services\EventLog\Application\Updraft";
 
-/// Code of `winerror.h` for stopping a service that is not running.
-const ERROR_NOT_ACTIVE: i32 = 1062;
-/// Permanent errors of a stop request: access is denied, other services depend on the service, or it cannot be stopped.
-/// Any other error is transient: a service that is still starting accepts no requests.
-const PERMANENT_ERRORS: [i32; 3] = [5, 1051, 1052];
-
-/// Interval between two polls of a service's status.
+/// Interval between two attempts to reach a starting node.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Delay before Windows restarts a failed service.
 const RESTART_DELAY: Duration = Duration::from_secs(5);
@@ -71,47 +61,20 @@ fn error_text(error: &windows_service::Error) -> String {
     }
 }
 
-/// Waits until a service reaches the `wanted` state. Fails if it stops instead, or at the deadline.
-fn wait_for_state(service: &Service, wanted: ServiceState, deadline: Instant) -> Result<(), String> {
-    loop {
-        let status = service.query_status().map_err(|error| error_text(&error))?;
-        match status.current_state {
-            state if state == wanted => return Ok(()),
-            ServiceState::Stopped => return Err(format!("it ended with {:?}", status.exit_code)),
-            state if Instant::now() >= deadline => return Err(format!("it is still {state:?}")),
-            _ => sleep(POLL_INTERVAL),
-        }
-    }
-}
-
-fn stop_now(service: &Service, deadline: Instant) -> Result<(), String> {
-    while let Err(error) = service.stop() {
-        let code = if let windows_service::Error::Winapi(error) = &error { error.raw_os_error() } else { None };
-        match code {
-            Some(ERROR_NOT_ACTIVE) => return Ok(()),
-            Some(code) if !PERMANENT_ERRORS.contains(&code) && Instant::now() < deadline => sleep(POLL_INTERVAL),
-            _ => return Err(error_text(&error)),
-        }
-    }
-    wait_for_state(service, ServiceState::Stopped, deadline)
-}
-
-fn restart_now(service: &Service, deadline: Instant) -> Result<(), String> {
-    stop_now(service, deadline)?;
-    service.start::<&OsStr>(&[]).map_err(|error| error_text(&error))?;
-    wait_for_state(service, ServiceState::Running, deadline)
-}
-
 /// Restarts a service and waits until it runs.
-async fn restart_one(unit: &str, timeout: Duration) -> CommandOutcome {
+async fn restart_one(unit: &str, stop_timeout: Duration, deadline: Instant) -> CommandOutcome {
     if runs_in(unit) {
         return CommandOutcome::failed(format!("{unit} is this node; write restart = \"self\""));
     }
     let name = unit.to_owned();
     let restarted = tokio::task::spawn_blocking(move || {
-        let rights = ServiceAccess::STOP | ServiceAccess::START | ServiceAccess::QUERY_STATUS;
-        match open(&name, rights) {
-            Ok(service) => CommandOutcome::new(restart_now(&service, Instant::now() + timeout), String::new()),
+        let rights =
+            ServiceAccess::STOP | ServiceAccess::START | ServiceAccess::QUERY_STATUS | ServiceAccess::QUERY_CONFIG;
+        match open(&name, rights).map(|service| restart_service(&service, stop_timeout, deadline)) {
+            Ok(Ok(())) => CommandOutcome::new(Ok(()), String::new()),
+            Ok(Err(failure)) => {
+                CommandOutcome { was_started: !failure.is_refusal, ..CommandOutcome::failed(failure.reason) }
+            }
             Err(reason) => CommandOutcome { was_started: false, ..CommandOutcome::failed(reason) },
         }
     });
@@ -127,22 +90,23 @@ async fn stop_one(unit: &str, timeout: Duration) -> Result<(), String> {
     let name = unit.to_owned();
     let stopped = tokio::task::spawn_blocking(move || {
         let service = open(&name, ServiceAccess::STOP | ServiceAccess::QUERY_STATUS)?;
-        stop_now(&service, Instant::now() + timeout)
+        stop_service(&service, timeout).map_err(|failure| failure.reason)
     });
     stopped.await.unwrap_or_else(|panic| Err(panic.to_string()))
 }
 
-/// Returns the reason if the service control manager refused a request, and so left the service unchanged. `None`
+/// Returns the reason if the service control manager refused a request, so that the release has not run. `None`
 /// otherwise.
 pub(crate) fn refusal(ended: &CommandOutcome) -> Option<String> {
     ended.result.as_ref().err().filter(|_| !ended.was_started).cloned()
 }
 
-/// Restarts services, one after another, up to the first that fails.
+/// Restarts services, one after another, up to the first that fails. A service that has not stopped after half of
+/// `timeout` is terminated, so that there is time to start it.
 pub(crate) async fn restart(units: &[String], _: &Path, timeout: Duration) -> CommandOutcome {
     let deadline = Instant::now() + timeout;
     for (index, unit) in units.iter().enumerate() {
-        let outcome = restart_one(unit, deadline.saturating_duration_since(Instant::now())).await;
+        let outcome = restart_one(unit, timeout / 2, deadline).await;
         if outcome.result.is_err() {
             // A refusal has left everything unchanged only if it is the first.
             return CommandOutcome { was_started: outcome.was_started || index > 0, ..outcome };
@@ -211,7 +175,7 @@ pub(crate) fn runs_in(unit: &str) -> bool {
 /// Validates the name of a service, and returns it unchanged.
 pub(crate) fn full_name(text: &str) -> Result<String, String> {
     if text.is_empty() || text.len() > 256 || text.contains(['/', '\\']) {
-        return Err(format!("'{text}' is not a valid name of a service; `sc query` lists them"));
+        return Err(format!("'{text}' is not a valid name of a service; `sc.exe query` lists them"));
     }
     Ok(text.to_owned())
 }
@@ -222,9 +186,9 @@ fn role(unit: &str) -> Option<&str> {
     unit.strip_prefix("updraft-")?.strip_suffix(".service")
 }
 
-/// Makes the directory in which the node's service keeps its data.
-pub(crate) fn make_data_dir(data_dir: &Path) -> io::Result<()> {
-    create_private_dirs(data_dir)
+/// Whether the node's service exists.
+pub(super) fn exists() -> bool {
+    open(NAME, ServiceAccess::QUERY_STATUS).is_ok()
 }
 
 /// Whether the node's service runs, and starts at boot.
@@ -256,17 +220,18 @@ pub(crate) fn enable(unit: &str, configuration: &Path) -> Result<(), String> {
     arguments.extend([OsString::from(role), SERVICE_FLAG.into()]);
     let service = install(&program, arguments).map_err(|error| error_text(&error))?;
     let deadline = Instant::now() + START_TIMEOUT;
-    restart_now(&service, deadline).and_then(|()| wait_for_node(&service, data_dir, deadline)).map_err(|reason| {
-        // Windows would restart the service for ever. There is no need to wait until it has stopped.
-        let _ = service.stop();
-        format!("{reason}; the event log says why (source {NAME}): change {config_path}, then run: sc start {NAME}")
+    let started = restart_service(&service, START_TIMEOUT / 2, deadline).map_err(|failure| failure.reason);
+    started.and_then(|()| wait_for_node(&service, data_dir, deadline)).map_err(|reason| {
+        // Windows would restart the service for ever, and the installer could not remove its program.
+        let _ = stop_service(&service, START_TIMEOUT);
+        format!("{reason}; the event log says why (source {NAME}): change {config_path}, then run: sc.exe start {NAME}")
     })
 }
 
 /// Waits until the node of a running service accepts connections.
 fn wait_for_node(service: &Service, data_dir: &Path, deadline: Instant) -> Result<(), String> {
     while connect(data_dir, POLL_INTERVAL).is_err() {
-        wait_for_state(service, ServiceState::Running, deadline)?;
+        wait_until_running(service, deadline).map_err(|failure| failure.reason)?;
         if Instant::now() >= deadline {
             return Err("the node does not answer".to_owned());
         }
@@ -311,7 +276,6 @@ fn install(program: &Path, launch_arguments: Vec<OsString>) -> windows_service::
     if let Err(error) = register_event_source() {
         tracing::warn!(%error, "events will have a note that their source is unknown");
     }
-    open_firewall();
     Ok(service)
 }
 
@@ -321,22 +285,11 @@ fn register_event_source() -> windows_registry::Result<()> {
     key.set_u32("TypesSupported", 7)
 }
 
-/// Allows inbound connections to the node, except on public networks. The rules name the port, because each release of
-/// the node is another program.
-fn open_firewall() {
-    let netsh = |arguments: &str| {
-        let mut command = Command::new("netsh");
-        command.args(["advfirewall", "firewall"]).args(arguments.split(' '));
-        // Reading its output through a pipe would block until all its children have exited, too.
-        let status = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).status();
-        status.is_ok_and(|status| status.success())
-    };
-    // Existing rules are deleted first, because `netsh` would add duplicates.
-    netsh(&format!("delete rule name={NAME}"));
-    let rule = format!("add rule name={NAME} dir=in action=allow profile=private,domain");
-    if !["TCP", "UDP"].iter().all(|protocol| netsh(&format!("{rule} protocol={protocol} localport={PORT}"))) {
-        tracing::warn!("the firewall could not be opened: this node connects to others, and they cannot connect to it");
-    }
+/// Writes an error to the event log, also before the service exists.
+pub(super) fn report_error(text: &str) {
+    // There is no other place to report a failure.
+    let _ = register_event_source();
+    let _ = report_event(NAME, EVENT_ID, true, false, text);
 }
 
 /// Does nothing: the command that starts the service polls the node for readiness.

@@ -5,8 +5,10 @@ use std::io;
 use tokio::signal::windows::{
     CtrlBreak, CtrlC, CtrlClose, CtrlShutdown, ctrl_break, ctrl_c, ctrl_close, ctrl_shutdown,
 };
+use updraft_platform_windows::NamedEvent;
 
-use super::entry_point::{RELOAD, STOP, reload_event, service_pid};
+use super::entry_point::{RELOAD, STOP, service_pid};
+use super::launcher_pipe;
 
 /// Listener for stop requests: Ctrl-C, a closed console window, system shutdown, and a stop by the service control
 /// manager.
@@ -36,15 +38,19 @@ impl StopSignals {
     }
 }
 
-/// Listener for requests to reload the configuration, which `sc control Updraft paramchange` sends.
+/// Listener for requests to reload the configuration, which `sc.exe control Updraft paramchange` sends.
 #[derive(Debug)]
 pub(crate) struct ReloadSignal;
 
 impl ReloadSignal {
-    /// Starts listening for reload requests.
+    /// Starts listening for reload requests, and connects to the pipe of the launcher, which also carries its stop
+    /// requests.
     pub(crate) fn listen() -> io::Result<Self> {
-        if let Some(service) = service_pid() {
-            let event = reload_event(&service)?;
+        // The launcher of 0.1.0, which no self-update replaces, has no pipe and signals this event. Any user can take
+        // its name, so the node runs without it too.
+        if !launcher_pipe::listen()
+            && let Some(event) = service_pid().and_then(|pid| NamedEvent::open(&format!("updraft-reload-{pid}")).ok())
+        {
             std::thread::Builder::new().spawn(move || {
                 while event.wait().is_ok() {
                     RELOAD.notify_one();

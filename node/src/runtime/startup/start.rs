@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Instant, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -25,6 +25,8 @@ use crate::engine::io::{Effect, EventKind, Input, LeaseStatus, NodeEvent, Now, S
 use crate::engine::peers::peer_of;
 use crate::gateway::{self, GatewayError, RouteSet, ServedRepository as _};
 use crate::notifier::Notifier;
+use crate::platform::firewall;
+use crate::platform::network::is_metered;
 use crate::port_mapping;
 use crate::publisher::keys::KeysError;
 use crate::runtime::api::calls;
@@ -49,6 +51,8 @@ const INPUT_CAPACITY: usize = 1_024;
 const RESULT_CAPACITY: usize = 1_024;
 /// Capacity of the queue of calls from the control socket.
 const CALL_CAPACITY: usize = 64;
+/// Interval between two checks whether the network is metered.
+const METERED_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
@@ -149,6 +153,8 @@ async fn load(config: &mut NodeConfig, is_online: bool, stop: &CancellationToken
     let (peer_id, now) = (identity.peer_id(), Now { wall: wall_clock(), mono_ms: 0 });
     let (swarm_inputs, inputs) = mpsc::channel(INPUT_CAPACITY);
     let (swarm, followed, web_seeds) = if is_online {
+        let (listen, servers, mdns) = (config.listen.clone(), config.http_servers(), config.mdns);
+        blocking(move || firewall::allow(&listen, &servers, mdns)).await;
         let blocks = Arc::new(blocks::StoreBlocks(storage.store.clone()));
         let swarm = swarm::spawn(&network(config, &storage, identity), blocks, swarm_inputs)?;
         let web_seeds = web_seeds::all(&config.web_seeds, storage.ticket.as_ref());
@@ -202,6 +208,10 @@ async fn begin(mut config: NodeConfig, is_online: bool) -> Result<RunningNode, S
         InstallWorkers::new(&storage, &result_sender, config.settings.keep_releases, &followed, &stop, &replaced);
     let (listening_sender, listening) = watch::channel(Vec::new());
     let fetcher = web_seeds::NodeBackend { http: http_backend.clone(), me: peer_id.clone(), signer };
+    // A seed, and a node that follows nothing and only publishes, are there to upload.
+    if is_online && config.role == NodeRole::Peer && (!followed.is_empty() || config.assigned.is_some()) {
+        spawn(stop.clone().run_until_cancelled_owned(report_metered(result_sender.clone())));
+    }
     let runtime = Runtime {
         is_online,
         peer_id: peer_id.clone(),
@@ -247,6 +257,17 @@ async fn begin(mut config: NodeConfig, is_online: bool) -> Result<RunningNode, S
     }
     let stop = running.disarm();
     Ok(RunningNode { peer_id, http, listening, calls, event_loop, stop, replaced, renewed, deposed, task })
+}
+
+/// Tells the engine whenever the network becomes metered or unmetered. Ends at once if the system cannot tell.
+async fn report_metered(inputs: mpsc::Sender<Input>) {
+    let mut reported = false;
+    while let Some(now) = blocking(is_metered).await {
+        if std::mem::replace(&mut reported, now) != now && inputs.send(Input::Metered(now)).await.is_err() {
+            return;
+        }
+        tokio::time::sleep(METERED_POLL_INTERVAL).await;
+    }
 }
 
 /// Determines whether the data directory belongs to a seed or a peer. Fails if an online node is configured for the
