@@ -76,9 +76,15 @@ pub(super) fn require_trusted(path: &Path) -> io::Result<()> {
     if is_root() { require(check_path(path)?) } else { Ok(()) }
 }
 
-/// Whether `path` is the data directory of the service, and this process has the rights to use it.
+/// Whether `path` is the data directory of the service, and this process has the rights to use it. The record names it
+/// also for a service whose environment does not.
 fn is_service_dir(path: &Path) -> bool {
-    service_data_dir().is_some_and(|own| own.as_os_str().eq_ignore_ascii_case(path)) && is_root()
+    is_root() && (service_data_dir().is_some_and(|own| own.as_os_str().eq_ignore_ascii_case(path)) || is_recorded(path))
+}
+
+fn is_recorded(path: &Path) -> bool {
+    let recorded = LOCAL_MACHINE.open(RECORD_KEY).and_then(|key| key.get_string(RECORD_VALUE));
+    recorded.is_ok_and(|recorded| file_id(path).is_ok_and(|id| id == recorded))
 }
 
 fn file_id(path: &Path) -> io::Result<String> {
@@ -136,10 +142,10 @@ pub(crate) fn claim_data_dir(data_dir: &Path) -> io::Result<()> {
 
 /// Fails unless Updraft has made the data directory of the service.
 fn require_recorded(data_dir: &Path) -> io::Result<()> {
-    let id = file_id(data_dir)?;
-    if LOCAL_MACHINE.open(RECORD_KEY).and_then(|key| key.get_string(RECORD_VALUE)).is_ok_and(|own| own == id) {
+    if is_recorded(data_dir) {
         return Ok(());
     }
+    let id = file_id(data_dir)?;
     Err(io::Error::other(format!(
         "Updraft has not made {} and another user may have: rename it. Only if you have made it and all its files \
          yourself, run `reg add HKLM\\{RECORD_KEY} /v {RECORD_VALUE} /d {id} /f`",
