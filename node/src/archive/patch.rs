@@ -35,6 +35,10 @@ const MAX_PROGRAM_BYTES: u64 = 256 << 20;
 /// patch.
 const MAX_RECOMPRESSING_PERCENT: usize = 80;
 
+/// The search for compressed streams reads all changed files again. That is not worth it for a plain patch with less than
+/// one byte for this many of theirs.
+const NEGLIGIBLE_SHARE: u64 = 16_384;
+
 /// An error in making or applying a patch.
 #[derive(Debug, thiserror::Error)]
 pub enum PatchError {
@@ -180,6 +184,8 @@ pub fn make_patch(
     let changes = FileChanges::find((&old.files.entries, &old.hashes), (&new.files.entries, &new.hashes));
     old.extract(&changes.old_files())?;
     new.extract(&changes.new_files())?;
+    let changed_bytes: u64 = changes.new_files().iter().map(|&index| new.files.entries[index].length()).sum();
+    let max_plain_bytes = max_plain_bytes.max(changed_bytes / NEGLIGIBLE_SHARE);
     let limits = CreateLimits {
         threads: std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
         memory_bytes: machine::free_memory().unwrap_or(u64::MAX),
