@@ -151,7 +151,13 @@ pub fn machine_status<'a>(
     }
     let has_begun =
         record.and_then(|record| record.last.as_ref()).is_some_and(|last| last.outcome == InstallOutcome::Began);
-    if let Some(removal) = node.closed_gate(followed).filter(|closed| closed.reason.starts_with(REMOVAL_PREFIX)) {
+    let failure = record.zip(policy).and_then(|(record, policy)| standing_failure(record, policy));
+    // The report of a removal may be from before the product was assigned again.
+    let is_assigned =
+        || policy.is_some_and(|policy| policy.assigned_to.iter().any(|to| to.includes(&node.status.labels)));
+    if let Some(removal) = node.closed_gate(followed).filter(|closed| closed.reason.starts_with(REMOVAL_PREFIX))
+        && !(failure.is_some() && is_assigned())
+    {
         return MachineStatus::from_gate(removal, true);
     }
     if runs.is_some() && runs == target.map(|offer| &offer.version) {
@@ -180,7 +186,6 @@ pub fn machine_status<'a>(
         MachineState::Installing => is_overdue,
         _ => false,
     };
-    let failure = record.zip(policy).and_then(|(record, policy)| standing_failure(record, policy));
     match (reported.filter(|reported| !is_lifted(reported)), failure) {
         (Some(reported), Some(_))
             if reported.state == MachineState::Failed || reported.gate == Some(GateName::Hold) =>

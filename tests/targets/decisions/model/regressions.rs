@@ -185,7 +185,7 @@ fn a_stage_passes_after_a_resume_that_only_forgives_failures() {
     check(&[MachineSpec::PLAIN; 4], &[publish, terminate, wait, resume, moment, wait]);
 }
 
-/// The same gate holds back first the removal and then the retry, so only the reason of the report changes.
+/// The machine tells the seed only minutes later that its removal no longer waits.
 #[test]
 fn a_failure_is_shown_again_once_a_waiting_removal_is_called_off() {
     let lab = MachineSpec { ring: DeploymentRing::Lab, ..MachineSpec::PLAIN };

@@ -321,6 +321,7 @@ mod tests {
         assert!(!has_changed(&old, &status("freshness", "the head is 90002 s old", 1_030)));
         assert!(has_changed(&old, &status("freshness", "the head is 90002 s old", 1_060)), "it opens later");
         assert!(has_changed(&old, &status("hold", "inventory week", 1_000)));
+        assert!(has_changed(&old, &status("freshness", &format!("{REMOVAL_PREFIX}the head is old"), 1_000)));
         assert!(has_changed(&old, &NodeStatus::default()), "nothing is closed any more");
         let renamed = NodeStatus { name: Some("kiosk-4".parse().expect("a name")), ..old.clone() };
         assert!(has_changed(&old, &renamed));
