@@ -91,7 +91,7 @@ static BLOCKING_PERMITS: Semaphore = Semaphore::const_new(MAX_BLOCKING_CALLS as 
 const HEADER_TIMEOUT: Duration = Duration::from_secs(75);
 
 /// Time for which a client may read nothing of a response body before its connection is closed. A device that
-/// erases flash stops reading for a minute. Stalled connections keep nobody out: they are the first to be evicted.
+/// erases flash stops reading for a minute. Stalled connections block no other client: they are evicted first.
 const STALL_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Maximum size of a request's headers, in bytes. Bounds memory per connection.

@@ -89,7 +89,7 @@ fn walk(
         }
         let is_last = rest.clone().next().is_none();
         let (wanted, scope) = match component {
-            // Whoever may write a link can point it elsewhere.
+            // A user with write access to a link can change its target.
             _ if link.is_some() => (WRITE, AceScope::Object),
             _ if is_last => (WRITE, AceScope::WithChildren),
             // On most drives all users have the right to delete the root, but Windows never lets them use it.

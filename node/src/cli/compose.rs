@@ -75,7 +75,7 @@ impl BundleFlags {
         request.path = scratch.path().join("private/release");
         request.platform =
             format!("linux-{arch}-compose").parse().map_err(|error| CommandError::usage(format!("{error}")))?;
-        // The same images and files give the same artifact, so that a publication can be repeated.
+        // A fixed modification time makes the artifact reproducible, so that a publication can be repeated.
         request.source_date_epoch = Some(0);
         source.write(&request.path, &arch, &mut |line| output.note(line))?;
         Ok(Some(scratch))

@@ -296,7 +296,7 @@ fn what_a_program_changed_is_not_taken_for_the_release() {
         fs::write(&library, vec![8; 300_000]).expect("ours");
         fs::File::open(&library).and_then(|file| file.set_modified(modified)).expect("ours");
         assert!(matches!(update.apply(), Err(InstallError::Patch { .. })));
-        // The same bytes again, at another time.
+        // A file with its original content is accepted, although its times have changed.
         fs::write(&library, vec![7; 300_000]).expect("ours");
         update.apply().expect("patched");
     }

@@ -1,4 +1,4 @@
-//! The rules for a Compose model. Whoever may say anything to a container engine is root, and a publisher is not.
+//! The rules for a Compose model. Full access to a container engine equals root, which a publisher must not have.
 //!
 //! The lists name what passes, because Compose gets new keys every year. Compose fills in `${VARIABLES}` after this
 //! check, so no value that a rule depends on may contain one.

@@ -193,7 +193,7 @@ impl PassPlanner<'_, '_, '_> {
     ) -> io::Result<()> {
         let (bases, mut first) = (self.bases.values().collect::<BTreeSet<_>>(), 0);
         for (file, mut streams) in streams {
-            // A file that is nobody's base may have been renamed to any of them.
+            // An old file that is not a base may have been renamed to any of the new files.
             let any_preset = base_presets.values().next().filter(|_| !bases.contains(&file));
             let preset = base_presets.get(&Some(file)).or(any_preset);
             if let Some(&preset) = preset {
