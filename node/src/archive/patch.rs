@@ -194,8 +194,9 @@ pub fn make_patch(
         new.files.with_tree(|new| {
             let diff = TreeDiff::with_changes(old, new, changes);
             let plain = diff.create(limits)?;
-            let recompressing =
-                (plain.len() as u64 > max_plain_bytes).then(|| diff.create_recompressing(limits, space));
+            let min_saved_bytes = (plain.len() * (100 - MAX_RECOMPRESSING_PERCENT) / 100) as u64;
+            let recompressing = (plain.len() as u64 > max_plain_bytes)
+                .then(|| diff.create_recompressing(limits, space, min_saved_bytes));
             Ok::<_, DeltaError>((plain, recompressing))
         })
     })?;

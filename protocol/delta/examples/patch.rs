@@ -43,11 +43,11 @@ fn create(old: &Path, new: &Path, patch: &Path) -> Result<(), Box<dyn Error>> {
     Ok(fs::write(patch, old.with_tree(|old| new.with_tree(|new| smaller_patch(old, new)))?)?)
 }
 
-/// Makes a patch in each of the two formats, and returns the smaller one.
+/// Makes a plain patch, and one that sees through compressed files if that could save a fifth. Returns the smaller one.
 fn smaller_patch(old: SourceTree<'_>, new: SourceTree<'_>) -> Result<Vec<u8>, Box<dyn Error>> {
     let (diff, limits) = (TreeDiff::new(old, new)?, CreateLimits::with_threads(THREADS));
     let plain = diff.create(limits)?;
-    let recompressing = diff.create_recompressing(limits, &temporary_space()?)?;
+    let recompressing = diff.create_recompressing(limits, &temporary_space()?, plain.len() as u64 / 5)?;
     Ok(recompressing.bytes.filter(|patch| patch.len() < plain.len()).unwrap_or(plain))
 }
 

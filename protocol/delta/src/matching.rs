@@ -6,11 +6,9 @@
 //! 2. The first pass shows where addresses moved. Each reference is replaced by a hash of its target. Two calls are
 //!    equal if they call the same function.
 
-mod positions;
+mod index;
 mod prune;
-mod runs;
 mod scan;
-mod suffixes;
 
 use std::io::Cursor;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -21,7 +19,7 @@ use crate::copies::CopyOp;
 use crate::old::{self, NearBytes, OldReader};
 use crate::references::{CHUNK_BYTES, FieldKind, find};
 use crate::region::{ImageMap, RegionKind};
-use suffixes::SuffixArray;
+use index::MatchIndex;
 
 /// Finds the copies that make `new` from `old`. `shift` is the position in `old` at which `new` probably begins.
 pub(crate) fn find_copies(
@@ -111,7 +109,7 @@ fn is_nearly_same(old: &[u8], new: &[u8]) -> bool {
 }
 
 fn compare(old: &[u8], new: &[u8], shift: isize, threads: usize) -> Vec<CopyOp> {
-    let suffixes = LazyLock::new(|| SuffixArray::new(old, threads));
+    let index = LazyLock::new(|| MatchIndex::new(old));
     let slices = new.len().div_ceil(SLICE_BYTES).max(1);
     let next = AtomicUsize::new(0);
     let found: Mutex<Vec<Vec<scan::ApproximateMatch>>> = Mutex::new(vec![Vec::new(); slices]);
@@ -132,7 +130,7 @@ fn compare(old: &[u8], new: &[u8], shift: isize, threads: usize) -> Vec<CopyOp> 
                     let copies = if let Some(from) = starts.find(is_same) {
                         vec![scan::ApproximateMatch { to: range.start, from, length: range.len() }]
                     } else {
-                        scan::scan(old, new, &suffixes, range)
+                        scan::scan(old, new, &index, range)
                     };
                     found.lock().unwrap_or_else(PoisonError::into_inner)[slice] = copies;
                 }

@@ -152,7 +152,7 @@ impl CreateLimits {
 /// The result of [`TreeDiff::create_recompressing`].
 #[derive(Debug)]
 pub struct RecompressingPatch {
-    /// The patch; `None` if no stream changed that can be recompressed.
+    /// The patch; `None` if too few streams changed that can be recompressed.
     pub bytes: Option<Vec<u8>>,
     /// The size of the [`TemporarySpace`] that applying it needs.
     pub temporary_bytes: u64,
@@ -197,6 +197,7 @@ impl<'o, 'n> TreeDiff<'o, 'n> {
     }
 
     /// Makes a patch that sees through deflate and xz. Applying it takes longer, and it is not always smaller.
+    /// Makes none if the changed streams have less than `min_saved_bytes` together, because it can save no more.
     ///
     /// # Errors
     ///
@@ -205,8 +206,9 @@ impl<'o, 'n> TreeDiff<'o, 'n> {
         &self,
         limits: CreateLimits,
         space: &TemporarySpace<'_>,
+        min_saved_bytes: u64,
     ) -> Result<RecompressingPatch, DeltaError> {
-        compressed::create(self.old, self.new, &self.changes, limits, space)
+        compressed::create(self.old, self.new, &self.changes, limits, space, min_saved_bytes)
     }
 }
 

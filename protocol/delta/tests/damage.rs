@@ -120,7 +120,7 @@ fn recompressing_needs_less_memory_than_the_data_has() {
     let space = || TemporarySpace::new(tempfile::tempfile().expect("a file"), u64::MAX, &|| true);
     let limits = CreateLimits::with_threads(1);
     let made =
-        with_tree(&[], |old| with_tree(&new, |new| TreeDiff::new(old, new)?.create_recompressing(limits, &space())));
+        with_tree(&[], |old| with_tree(&new, |new| TreeDiff::new(old, new)?.create_recompressing(limits, &space(), 0)));
     let patch = made.expect("a patch").bytes.expect("a stream");
     let mut expected = Expected(&new);
     let apply = || with_tree(&[], |old| tree::apply(old, Cursor::new(patch), &mut expected, &space()));

@@ -78,7 +78,7 @@ fn apply(old: &[u8], patch: &[u8]) -> Option<Vec<u8>> {
 fn round_trip(new: &[u8]) -> bool {
     let limits = CreateLimits::with_threads(1);
     let made =
-        with_tree(&[], |old| with_tree(new, |new| TreeDiff::new(old, new)?.create_recompressing(limits, &space())));
+        with_tree(&[], |old| with_tree(new, |new| TreeDiff::new(old, new)?.create_recompressing(limits, &space(), 0)));
     let Some(patch) = made.ok().and_then(|made| made.bytes).filter(|_| new.len() <= MAX_NEW_BYTES) else {
         return false;
     };

@@ -6,8 +6,7 @@
 
 use std::ops::Range;
 
-use super::runs::RUN_BYTES;
-use super::suffixes::{ExactMatch, SuffixArray, common_prefix};
+use super::index::{ExactMatch, MIN_MATCH_BYTES, MatchIndex, common_prefix};
 use crate::copies::CopyOp;
 
 /// A range of new bytes at `to` that mostly equals the old bytes at `from`. New bytes between such matches are
@@ -21,7 +20,7 @@ pub(super) struct ApproximateMatch {
 
 /// Threshold for starting a new copy: it must match more than this many bytes beyond what continuing the current copy
 /// matches.
-const MIN_GAIN: usize = RUN_BYTES - 1;
+const MIN_GAIN: usize = MIN_MATCH_BYTES - 1;
 
 /// Length of an exact run after which the current copy continues without a search.
 const LONG_RUN_BYTES: usize = 64;
@@ -31,14 +30,14 @@ const LONG_RUN_BYTES: usize = 64;
 const MISSES_PER_SKIP: usize = 1024;
 
 /// Finds the approximate matches in `old` for one `range` of `new`.
-pub(super) fn scan(old: &[u8], new: &[u8], suffixes: &SuffixArray<'_>, range: Range<usize>) -> Vec<ApproximateMatch> {
+pub(super) fn scan(old: &[u8], new: &[u8], index: &MatchIndex<'_>, range: Range<usize>) -> Vec<ApproximateMatch> {
     let new = &new[..range.end];
     let mut found = Vec::new();
     // The last copy begins here, and is not yet extended.
     let mut last = ApproximateMatch { to: range.start, from: range.start.min(old.len()), length: 0 };
     let mut search_from = range.start;
     while last.to < new.len() {
-        let next = next_match(old, new, suffixes, last, search_from);
+        let next = next_match(old, new, index, last, search_from);
         let (to, next) = next.unwrap_or((new.len(), ExactMatch::default()));
         last.length = extend_forward(&old[last.from..], &new[last.to..to]);
         let mut back = extend_backward(&old[..next.from], &new[last.to..to]);
@@ -64,7 +63,7 @@ pub(super) fn scan(old: &[u8], new: &[u8], suffixes: &SuffixArray<'_>, range: Ra
 fn next_match(
     old: &[u8],
     new: &[u8],
-    suffixes: &SuffixArray<'_>,
+    index: &MatchIndex<'_>,
     last: ApproximateMatch,
     search_from: usize,
 ) -> Option<(usize, ExactMatch)> {
@@ -83,8 +82,7 @@ fn next_match(
             (counted, right) = (at, 0);
             continue;
         }
-        let may_gain = suffixes.runs.may_contain(&new[at..]);
-        let best = if may_gain { suffixes.find(&new[at..], continued(at)) } else { ExactMatch::default() };
+        let best = index.find(&new[at..], continued(at));
         while counted < at + best.length {
             right += usize::from(agrees(counted));
             counted += 1;
@@ -175,7 +173,7 @@ mod tests {
     use super::*;
 
     fn copies(old: &[u8], new: &[u8]) -> Vec<CopyOp> {
-        join(scan(old, new, &SuffixArray::new(old, 1), 0..new.len()).into_iter(), new.len())
+        join(scan(old, new, &MatchIndex::new(old), 0..new.len()).into_iter(), new.len())
     }
 
     #[test]
@@ -192,6 +190,7 @@ mod tests {
         let expected = [CopyOp { from: 100, length: 100, insert: 13 }, CopyOp { from: 0, length: 100, insert: 0 }];
         assert_eq!(copies(&old, &new), expected);
     }
+
     #[test]
     fn long_runs_with_few_changes_are_compared_quickly() {
         let (old, mut new) = (vec![0; 200_000], vec![0; 200_000]);

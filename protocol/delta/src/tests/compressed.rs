@@ -35,9 +35,13 @@ fn space(max_bytes: u64) -> TemporarySpace<'static> {
 }
 
 fn create(old: &Files, new: &Files) -> RecompressingPatch {
+    create_saving(old, new, 0)
+}
+
+fn create_saving(old: &Files, new: &Files, min_bytes: u64) -> RecompressingPatch {
     let (limits, space) = (CreateLimits::with_threads(1), space(u64::MAX));
-    let create =
-        old.with_tree(|old| new.with_tree(|new| TreeDiff::new(old, new)?.create_recompressing(limits, &space)));
+    let create = old
+        .with_tree(|old| new.with_tree(|new| TreeDiff::new(old, new)?.create_recompressing(limits, &space, min_bytes)));
     create.expect("a patch")
 }
 
@@ -92,6 +96,22 @@ fn a_recorded_patch_still_applies() {
 fn a_line_in_the_streams_of_many_compressors_costs_little() {
     let size = checked_size(&one_file(OLD), &one_file(NEW));
     assert!(size < NEW.len() / 8, "{size} bytes");
+}
+
+#[test]
+fn no_patch_is_made_that_cannot_save_enough() {
+    let unchanged = gzip(&text(50_000, 0), 6);
+    let [old, new] = [0, 1].map(|version| gzip(&text(5000, version), 6));
+    let changed_bytes = new.len() as u64;
+    let [old, new] = [old, new].map(|changed| one_file(&[changed, unchanged.clone()].concat()));
+    assert!(create_saving(&old, &new, changed_bytes / 2).bytes.is_some());
+    assert!(create_saving(&old, &new, changed_bytes).bytes.is_none());
+}
+
+#[test]
+fn the_signature_of_a_zip_directory_in_a_program_is_no_stream() {
+    let [old, new] = [0, 1].map(|version| one_file(&[b"PK\x01\x02", &text(200_000, version)[..]].concat()));
+    assert!(create(&old, &new).bytes.is_none());
 }
 
 /// This compressor is none of those that the predictor imitates, so it needs the old corrections. The data is longer

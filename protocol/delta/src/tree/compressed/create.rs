@@ -35,6 +35,7 @@ pub(in crate::tree) fn create(
     changes: &FileChanges,
     limits: CreateLimits,
     space: &TemporarySpace<'_>,
+    min_saved_bytes: u64,
 ) -> Result<RecompressingPatch, DeltaError> {
     let mut creator = PassPlanner {
         old_ranges: whole_files(old, changes.gone.iter().chain(changes.bases.values())),
@@ -42,6 +43,7 @@ pub(in crate::tree) fn create(
         old: DecompressedTree::new(old, space),
         new: DecompressedTree::new(new, space),
         bases: &changes.bases,
+        min_saved_bytes,
         opaque_files: BTreeMap::new(),
         parameters: Vec::new(),
     };
@@ -111,12 +113,13 @@ struct PassPlanner<'a, 'o, 'n> {
     old_ranges: SearchRanges,
     new_ranges: SearchRanges,
     bases: &'a BTreeMap<usize, usize>,
+    min_saved_bytes: u64,
     opaque_files: BTreeMap<usize, &'static str>,
     parameters: Vec<u8>,
 }
 
 impl PassPlanner<'_, '_, '_> {
-    /// Decompresses the streams that only one of the trees has. Returns `false` if the new tree has none.
+    /// Decompresses the streams that only one of the trees has. Returns `false` if the new tree has too few.
     fn add_pass(&mut self, is_first: bool) -> io::Result<bool> {
         let new_streams = find_streams(&self.new, std::mem::take(&mut self.new_ranges), &mut self.opaque_files)?;
         if new_streams.is_empty() {
@@ -124,6 +127,10 @@ impl PassPlanner<'_, '_, '_> {
         }
         let old_streams = find_streams(&self.old, std::mem::take(&mut self.old_ranges), &mut BTreeMap::new())?;
         let (old_streams, new_streams) = (without(&old_streams, &new_streams), without(&new_streams, &old_streams));
+        let changed_bytes: u64 = new_streams.values().flatten().map(|span| span.range.end - span.range.start).sum();
+        if is_first && changed_bytes < self.min_saved_bytes {
+            return Ok(false);
+        }
 
         let correction_starts = self.new.spools.corrections.each_ref().map(Spool::length);
         let (mut chooser, mut base_presets) = (PresetChooser::default(), BTreeMap::new());

@@ -98,7 +98,8 @@ impl FoundStreams {
         };
         let lengths = lengths.ok().filter(|lengths| lengths.compressed >= MIN_STREAM_BYTES)?;
         let end = range.start + lengths.compressed;
-        if lengths.uncompressed >= codec.min_data_bytes() {
+        let is_real = codec != StreamCodec::ZipDirectory || is_zip_record(file, end..range.end);
+        if is_real && lengths.uncompressed >= codec.min_data_bytes() {
             self.streams.push(StreamSpan { codec, range: range.start..end });
         }
         Some(end)
@@ -133,6 +134,13 @@ fn may_be_header(bytes: &[u8]) -> bool {
         table
     };
     FOLLOWERS[usize::from(bytes[0])] == u16::from(bytes[1]) || bytes[0] == 0x78
+}
+
+/// Whether `range` begins with a record of zip, such as the one that ends a directory (APPNOTE.TXT, 4.3.6). Programs that
+/// read zip files hold the signature of a directory, too.
+fn is_zip_record(file: &mut dyn ReadSeek, range: Range<u64>) -> bool {
+    let mut signature = [0; 2];
+    read_range(file, range).and_then(|mut input| input.read_exact(&mut signature)).is_ok() && signature == *b"PK"
 }
 
 /// RFC 1952, 2.3.
