@@ -153,7 +153,7 @@ impl Engine {
         admitted.map(|(policy, member)| policy.entitlement_of(peer, member)).unwrap_or_default()
     }
 
-    fn permits(&self, entitlement: &Entitlement, file: &Digest) -> bool {
+    pub(super) fn permits(&self, entitlement: &Entitlement, file: &Digest) -> bool {
         entitlement.permits_file(self.catalog.view().into_iter().flat_map(|view| view.owners_of(file)))
     }
 
@@ -183,11 +183,6 @@ impl Engine {
                 self.effects.extend(self.fetch.announce(&file).effects.into_iter().map(Effect::Swarm));
             }
         }
-    }
-
-    /// Whether the ticket of this node is for an artifact.
-    pub(super) fn is_covered(&self, artifact: &Digest) -> bool {
-        self.members.grant.as_ref().is_none_or(|grant| self.permits(&grant.claims.entitlement(), artifact))
     }
 
     /// Whether a neighbour came without a ticket. It fetches, and has no say.

@@ -161,7 +161,7 @@ impl Engine {
                 let web_seed = self.web_seed_error().map(|reason| format!("; {reason}")).unwrap_or_default();
                 Some(format!("no peer is connected{dial_error}{web_seed}"))
             }
-            DownloadStage::NeedManifest if !self.is_covered(artifact) => {
+            DownloadStage::NeedManifest if !self.permits(&self.own_entitlement(), artifact) => {
                 Some("the ticket of this machine is not for this product; ask for another one".to_owned())
             }
             DownloadStage::NeedManifest => {
