@@ -74,7 +74,8 @@ fn render(view: &FleetView, why: bool, painter: Painter) -> String {
     let mut text = String::new();
     for paused in &view.paused {
         let why = paused.reason.as_ref().map(|reason| format!(": {}", printable(reason))).unwrap_or_default();
-        let line = format!("{}:{} is paused{why}", paused.product, paused.channel);
+        let state = paused.halted.as_ref().map_or("is paused".to_owned(), |version| format!("has halted {version}"));
+        let line = format!("{}:{} {state}{why}", paused.product, paused.channel);
         text += &painter.paint(Style::Warn, &line);
         text.push('\n');
     }

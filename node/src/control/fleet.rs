@@ -183,6 +183,9 @@ pub struct ReasonRow {
 pub struct PausedRow {
     pub product: Product,
     pub channel: Channel,
+    /// The newest release, if it is halted and the channel is not paused.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub halted: Option<Version>,
     pub reason: Option<String>,
 }
 

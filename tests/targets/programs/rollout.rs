@@ -106,6 +106,7 @@ async fn a_release_that_fails_its_health_check_is_halted_and_its_fix_rolls_out_i
     // A machine reports that it is downloading until a moment after its failure.
     let all_failed = |view: &FleetView| view.states.get(&MachineState::Failed) == Some(&3);
     let view = until_fleet(seed, "the halt", |view| !view.paused.is_empty() && all_failed(view)).await;
+    assert_eq!(view.paused[0].halted, "1.1.0".parse().ok());
     let reason = view.paused[0].reason.clone().expect("it says why");
     assert!(reason.contains("1.1.0 failed on 3 of 3 machines"), "{reason}");
     assert_eq!((failed(&view, "1.1.0"), failed(&view, "1.0.0")), (3, 0), "{view:#?}");
