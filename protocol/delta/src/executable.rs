@@ -130,11 +130,13 @@ pub(crate) fn changed_programs(files: [Vec<(u32, &[u8])>; 2]) -> [Vec<(u32, &[u8
 
 /// The offset of each executable in `file`, and its length up to the end of its last section.
 fn embedded_programs(file: &[u8]) -> impl Iterator<Item = (usize, usize)> {
-    let is_magic = |bytes: &[u8]| matches!(bytes, b"\x7fELF" | b"MZ\x90\0" | b"MZx\0" | b"\xcf\xfa\xed\xfe");
+    let is_magic =
+        |bytes: &[u8]| matches!(bytes.first_chunk(), Some(b"\x7fELF" | b"MZ\x90\0" | b"MZx\0" | b"\xcf\xfa\xed\xfe"));
     let mut next = 0;
     std::iter::from_fn(move || {
         loop {
-            let at = next + file[next..].windows(4).position(is_magic)?;
+            let first_bytes = memchr::memchr3_iter(0x7f, b'M', 0xcf, &file[next..]);
+            let at = first_bytes.map(|at| next + at).find(|&at| at == 0 || is_magic(&file[at..]))?;
             let ends =
                 sections(&file[at..]).0.into_iter().filter_map(|section| Some(section.position? + section.length));
             let length = ends.max().unwrap_or(0) as usize;

@@ -192,7 +192,7 @@ impl<'o, 'n> TreeDiff<'o, 'n> {
     /// format or a path contains NUL. [`DeltaError::Memory`] if the changed files are too large for `limits`.
     pub fn create(&self, limits: CreateLimits) -> Result<Vec<u8>, DeltaError> {
         let mut patch = MAGIC.to_vec();
-        write_images(self.old, self.new, &self.changes, ProgramSearch::WholeFiles, limits, &mut patch)?;
+        write_images(self.old, self.new, &self.changes, limits, &mut patch)?;
         Ok(patch)
     }
 
@@ -221,20 +221,11 @@ pub fn create(old: SourceTree<'_>, new: SourceTree<'_>, threads: usize) -> Resul
     TreeDiff::new(old, new)?.create(CreateLimits::with_threads(threads))
 }
 
-/// The places in which executables are looked for.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum ProgramSearch {
-    WholeFiles,
-    /// Also inside files, because uncompressed data is mostly an archive.
-    Anywhere,
-}
-
 /// Appends the list of files and the changed content to `patch`.
 fn write_images(
     old: SourceTree<'_>,
     new: SourceTree<'_>,
     changes: &FileChanges,
-    search: ProgramSearch,
     limits: CreateLimits,
     patch: &mut Vec<u8>,
 ) -> Result<(), DeltaError> {
@@ -267,10 +258,7 @@ fn write_images(
     write_varint(patch, images.len() as u64);
     for image in images {
         let (old, new) = (JoinedReader::new(old, image.old).read_all()?, JoinedReader::new(new, image.new).read_all()?);
-        let mut files = [old.files(), new.files()];
-        if search == ProgramSearch::Anywhere {
-            files = executable::changed_programs(files);
-        }
+        let files = executable::changed_programs([old.files(), new.files()]);
         image::create(old.content(&files[0]), new.content(&files[1]), image.shift, limits.threads, patch)?;
     }
     Ok(())

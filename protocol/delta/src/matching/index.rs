@@ -15,6 +15,8 @@ pub(super) const MIN_MATCH_BYTES: usize = 13;
 const MAX_MATCH_BYTES: usize = 1 << 16;
 /// Number of candidates that are compared on each side of the position where the last copy would continue.
 const NEAR_POSITIONS: usize = 8;
+/// Number of further candidates for a frequent key, at equal distances among all its positions.
+const SPREAD_POSITIONS: usize = 4;
 
 /// The result of a search in the old content: a range of old bytes that equals a prefix of the new bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -41,8 +43,11 @@ impl<'a> MatchIndex<'a> {
     /// copy would continue.
     pub(super) fn find(&self, new: &[u8], expected: usize) -> ExactMatch {
         let short = self.short_keys.positions(new);
-        let long = if short.len() <= NEAR_POSITIONS { &[] } else { self.long_keys.positions(new) };
-        let candidates = near(short, expected).iter().chain(near(long, expected));
+        let is_frequent = short.len() > NEAR_POSITIONS;
+        let long = if is_frequent { self.long_keys.positions(new) } else { &[] };
+        // In a long run of repeated bytes, the nearest positions may all be at its end.
+        let spread = short.iter().step_by(1 + short.len() / SPREAD_POSITIONS).filter(|_| is_frequent);
+        let candidates = near(short, expected).iter().chain(near(long, expected)).chain(spread);
 
         // Reading all candidates at once lets their cache misses overlap.
         black_box(candidates.clone().fold(0, |sum, &from| sum ^ self.old[from as usize + 7]));

@@ -35,12 +35,14 @@ pub(super) fn scan(old: &[u8], new: &[u8], index: &MatchIndex<'_>, range: Range<
     let mut found = Vec::new();
     // The last copy begins here, and is not yet extended.
     let mut last = ApproximateMatch { to: range.start, from: range.start.min(old.len()), length: 0 };
-    let mut search_from = range.start;
+    // The exact match from which the last copy grew.
+    let mut matched = range.start..range.start;
     while last.to < new.len() {
-        let next = next_match(old, new, index, last, search_from);
+        let next = next_match(old, new, index, last, matched.end);
         let (to, next) = next.unwrap_or((new.len(), ExactMatch::default()));
         last.length = extend_forward(&old[last.from..], &new[last.to..to]);
-        let mut back = extend_backward(&old[..next.from], &new[last.to..to]);
+        // In a long run, each match could extend back over all earlier ones, which would take quadratic time.
+        let mut back = extend_backward(&old[..next.from], &new[matched.start..to]);
         let overlap = (last.length + back).saturating_sub(to - last.to);
         if overlap > 0 {
             let extension = ApproximateMatch { to: to - back, from: next.from - back, length: back };
@@ -50,7 +52,7 @@ pub(super) fn scan(old: &[u8], new: &[u8], index: &MatchIndex<'_>, range: Range<
         }
         found.push(last);
         last = ApproximateMatch { to: to - back, from: next.from - back, length: 0 };
-        search_from = to + next.length;
+        matched = to..to + next.length;
         if to == new.len() {
             break;
         }
@@ -196,5 +198,15 @@ mod tests {
         let (old, mut new) = (vec![0; 200_000], vec![0; 200_000]);
         new[100_000] = 1;
         assert_eq!(copies(&old, &new).iter().map(|copy| copy.insert).sum::<u32>(), 0);
+    }
+
+    #[test]
+    fn a_run_that_grew_takes_few_copies() {
+        let other: Vec<u8> = (1..=u8::MAX).collect();
+        for pattern in [&[0][..], b"twenty-four bytes again "] {
+            let run = |bytes: usize| pattern.repeat(bytes / pattern.len());
+            let count = copies(&[&run(50_000)[..], &other].concat(), &[&other[..], &run(200_000)].concat()).len();
+            assert!(count < 10, "{count} copies");
+        }
     }
 }

@@ -135,6 +135,18 @@ fn large_files_are_patched_in_several_images() {
     assert!(size < 1000, "{size} bytes");
 }
 
+/// As in a container layer or a disk image.
+#[test]
+fn programs_in_an_archive_are_patched_as_programs() {
+    let program = || Program::new(Architecture::X86, 1000);
+    // Without their first byte, the files are no programs.
+    let [size, as_plain_bytes] = [0, 1].map(|first| {
+        let archive = |file: Vec<u8>| Files::default().add("layer", 1, [b"a header", &file[first..], b"more"].concat());
+        patch(&archive(program().file()), &archive(program().with_longer(3).file())).0
+    });
+    assert!(size < as_plain_bytes * 2 / 3, "{size} bytes, or {as_plain_bytes} as plain bytes");
+}
+
 pub(super) fn random_bytes(length: u32) -> Vec<u8> {
     (0..length / 4).flat_map(|seed| noise(seed).to_le_bytes()).collect()
 }

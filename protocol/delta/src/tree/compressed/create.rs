@@ -15,9 +15,7 @@ use crate::deflate::{self, MatcherPreset, require};
 use crate::header::write_varint;
 use crate::spool::{Spool, TemporarySpace};
 use crate::tree::listing::FileSource;
-use crate::tree::{
-    CreateLimits, FileChanges, ProgramSearch, ReadSeek, RecompressingPatch, SourceTree, write_images, write_table,
-};
+use crate::tree::{CreateLimits, FileChanges, ReadSeek, RecompressingPatch, SourceTree, write_images, write_table};
 
 /// Number of uncompressed bytes at the start of a stream by which its preset is chosen.
 const SAMPLE_BYTES: usize = 512 << 10;
@@ -80,9 +78,7 @@ pub(in crate::tree) fn create(
     }
     let changes = decompressed_changes(changes, &old);
     old.with_old_tree(|old| {
-        new.with_tree(&parts, &entries, |new| {
-            write_images(old, new, &changes, ProgramSearch::Anywhere, limits, &mut patch)
-        })
+        new.with_tree(&parts, &entries, |new| write_images(old, new, &changes, limits, &mut patch))
     })?;
     Ok(RecompressingPatch { bytes: Some(patch), temporary_bytes: space.used_bytes(), opaque_files })
 }
