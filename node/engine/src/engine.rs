@@ -425,6 +425,8 @@ impl Engine {
         self.peers.punch_holes(now.mono_ms, &mut self.effects);
         self.maintain_neighbours(now);
         self.pushes_tick(now);
+        // The inspection comes before the health check, whose process it could take for a program that has survived.
+        self.each_subscription(|subscription| subscription.inspect(now.mono_ms));
         let before = self.effects.len();
         self.each_subscription(|subscription| subscription.tick(now.mono_ms));
         if !self.effects[before..].iter().all(Effect::is_health_check)
@@ -433,7 +435,6 @@ impl Engine {
             // A step that just ended may close or open gates.
             self.reconcile_at_ms = now.mono_ms;
         }
-        self.each_subscription(|subscription| subscription.inspect(now.mono_ms));
         self.scan_fleet(now);
         if now.mono_ms < self.reconcile_at_ms {
             return;

@@ -17,6 +17,7 @@ use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::BlockRange;
 
 pub use self::disk_faults::InstallBackup;
+pub use self::installs::with_probation;
 pub use self::recovery::SeedBackup;
 use self::runtime::RuntimeModel;
 pub use self::runtime::{Observation, ObservedEvent};

@@ -11,7 +11,7 @@ use updraft_protocol::rollout::{ChannelPause, ChannelPolicy, Offer};
 use updraft_protocol::time::UtcTime;
 use updraft_simulation::disk::{config, subscription};
 use updraft_simulation::repository::{TestRepository, offering, offering_in_stages};
-use updraft_simulation::virtual_network::{VirtualNetwork, peer_id};
+use updraft_simulation::virtual_network::{VirtualNetwork, peer_id, with_probation};
 
 /// Virtual time within which a machine has applied a change.
 const SOON_MS: u64 = 60_000;
@@ -116,6 +116,24 @@ fn after_a_start_a_machine_asks_for_fresh_metadata_and_installs_without_it_only_
         machine.network.power_on(1);
         assert_eq!(machine.installs(1), !is_seed_reachable);
     }
+}
+
+#[test]
+fn after_a_start_a_machine_looks_for_the_program_before_it_runs_a_health_check() {
+    let now = Now { wall: UtcTime::from_unix(1_800_000_000), mono_ms: 0 };
+    let repository = TestRepository::new(now.wall);
+    let (mut engine, mut effects) = repository.disk().start(config(peer_id(1), &repository, false), now, |found| {
+        let installed = InstalledRelease::of_tree("1.0.0-0");
+        let recovered = Recovered { installed, settings: with_probation(), ..Recovered::default() };
+        found.subscriptions.push((subscription(Some("app")), recovered));
+    });
+    effects.extend(engine.handle(Input::Tick, now));
+    let steps = effects.into_iter().filter_map(|effect| match effect {
+        Effect::Install { effect, .. } => Some(effect),
+        _ => None,
+    });
+    let steps: Vec<_> = steps.collect();
+    assert!(matches!(steps[..], [.., InstallEffect::Inspect { .. }, InstallEffect::Check { .. }]), "{steps:?}");
 }
 
 #[test]

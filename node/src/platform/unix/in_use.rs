@@ -89,10 +89,7 @@ fn began_after(processes: &Path, process: &Path, link: &Path) -> bool {
     let began = || {
         let uptime = fs::read_to_string(processes.join("uptime")).ok()?;
         let uptime = Duration::try_from_secs_f64(uptime.split(' ').next()?.parse().ok()?).ok()?;
-        let stat = fs::read(process.join("stat")).ok()?;
-        // The name before the last bracket may hold anything.
-        let after_name = &stat[stat.iter().rposition(|byte| *byte == b')')? + 1..];
-        let ticks: u64 = str::from_utf8(after_name).ok()?.split_whitespace().nth(FIELDS_BEFORE_START)?.parse().ok()?;
+        let ticks = stat_field(process, FIELDS_BEFORE_START)?;
         let since_boot = Duration::from_millis(ticks.checked_mul(1000 / TICKS_PER_SECOND)?);
         SystemTime::now().checked_sub(uptime)?.checked_add(since_boot)
     };
@@ -120,6 +117,14 @@ fn read_process(process: &Path, note: &mut dyn FnMut(&Path)) {
             }
         }
     }
+}
+
+/// Reads a number from the `stat` file of a process, given its directory in `/proc`. Index 0 follows the name.
+pub(super) fn stat_field(process: &Path, index: usize) -> Option<u64> {
+    let stat = fs::read(process.join("stat")).ok()?;
+    // The name before the last bracket may hold anything.
+    let after_name = &stat[stat.iter().rposition(|byte| *byte == b')')? + 1..];
+    str::from_utf8(after_name).ok()?.split_whitespace().nth(index)?.parse().ok()
 }
 
 /// Reads a file in `/proc`, up to `MAX_MAPS_BYTES`.

@@ -9,11 +9,13 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use super::in_use::{PROC, entry_of, read_bounded};
+use super::in_use::{PROC, entry_of, read_bounded, stat_field};
 
 /// Maximum number of attempts to read a process's environment, which appears empty for a moment during an `exec`.
 const MAX_TRIES: u32 = 10;
 const RETRY_DELAY: Duration = Duration::from_millis(2);
+/// Number of fields in `/proc/PID/stat` between the process's name and its parent.
+const FIELDS_BEFORE_PARENT: usize = 1;
 
 /// A process that was started for an install directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,19 +25,31 @@ pub(crate) struct RunningProcess {
     pub tree: Option<String>,
 }
 
-/// Lists the processes that were started for the install directory `root` and still run, except the calling process.
-/// `variable` is the environment variable that names the directory.
+/// Lists the processes that were started for the install directory `root` and still run. `variable` is the
+/// environment variable that names the directory.
+///
+/// The calling process and its descendants do not count. They belong to a command that has not ended, such as a health
+/// check, whereas a program that a command has left running is an orphan.
 pub(crate) fn left_running(root: &Path, variable: &str) -> Vec<RunningProcess> {
     let mark = [variable.as_bytes(), b"=", root.as_os_str().as_bytes()].concat();
     let releases = fs::canonicalize(root.join("releases")).ok();
     let inspect = |entry: fs::DirEntry| {
-        let pid = entry.file_name().to_str()?.parse().ok().filter(|pid| *pid != std::process::id())?;
-        let program = fs::read_link(entry.path().join("exe")).ok()?;
+        let pid = entry.file_name().to_str()?.parse().ok()?;
+        let executable = || fs::read_link(entry.path().join("exe")).ok();
+        let program = executable()?;
         let tree = releases.as_ref().and_then(|releases| entry_of(releases, &program));
         let is_marked = || environment(&entry.path()).split(|byte| *byte == 0).any(|variable| variable == mark);
-        (tree.is_some() || is_marked()).then_some(RunningProcess { pid, tree })
+        // A process that has just ended has no parent any more, and no executable either.
+        let is_left = (tree.is_some() || is_marked()) && !is_own(pid) && executable().is_some();
+        is_left.then_some(RunningProcess { pid, tree })
     };
     fs::read_dir(PROC).into_iter().flatten().flatten().filter_map(inspect).collect()
+}
+
+/// Whether `pid` is the calling process or one of its descendants.
+fn is_own(pid: u32) -> bool {
+    let parent = |pid: &u64| stat_field(&Path::new(PROC).join(pid.to_string()), FIELDS_BEFORE_PARENT);
+    std::iter::successors(Some(pid.into()), parent).any(|pid| pid == u64::from(std::process::id()))
 }
 
 /// Reads the environment of a process, given its directory in `/proc`. Retries if the result is empty, as it is for a
@@ -54,8 +68,10 @@ fn environment(process: &Path) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::process::Command;
+    use std::io::{BufRead as _, BufReader};
+    use std::process::{Child, Command, Stdio};
 
+    use rustix::process::{Pid, Signal, kill_process};
     use updraft_test_support::{start, until};
 
     const VARIABLE: &str = "TEST_DIRECTORY";
@@ -68,34 +84,41 @@ mod tests {
         });
     }
 
-    #[test]
-    fn a_process_names_the_release_that_it_runs() {
-        let scratch = tempfile::tempdir().expect("a temporary directory");
-        let program = scratch.path().join("releases/1.0.0-aa/sleep");
-        fs::create_dir_all(program.parent().expect("it has one")).expect("writable");
-        fs::copy("/bin/sleep", &program).expect("a program");
-        let mut process = start(Command::new(&program).arg("600").current_dir("/")).expect("it starts");
-        until_running(scratch.path(), &RunningProcess { pid: process.id(), tree: Some("1.0.0-aa".to_owned()) });
-        process.kill().expect("it runs");
-        process.wait().expect("it was killed");
+    /// Runs `script` with `root` as its install directory and first argument. Returns the shell, and the pid that the
+    /// script prints.
+    fn shell(script: &str, root: &Path) -> (Child, Pid) {
+        let mut command = Command::new("sh");
+        command.args(["-c", script, "sh"]).arg(root).env(VARIABLE, root).current_dir("/");
+        let mut shell = start(command.stdout(Stdio::piped()).stderr(Stdio::null())).expect("it starts");
+        let line = BufReader::new(shell.stdout.take().expect("piped")).lines().next().expect("a line");
+        (shell, line.expect("text").parse().ok().and_then(Pid::from_raw).expect("a pid"))
+    }
+
+    fn running(pid: Pid, tree: Option<&str>) -> RunningProcess {
+        RunningProcess { pid: pid.as_raw_pid().cast_unsigned(), tree: tree.map(str::to_owned) }
     }
 
     #[test]
-    fn a_process_is_found_until_it_ends_though_nobody_waited_for_it() {
+    fn a_process_names_the_release_that_it_runs() {
+        let scratch = tempfile::tempdir().expect("a temporary directory");
+        let script = r#"r="$1/releases/1.0.0-aa"; mkdir -p "$r"; cp /bin/sleep "$r"; env -i "$r/sleep" 600 & echo $!"#;
+        let (mut shell, pid) = shell(script, scratch.path());
+        shell.wait().expect("it ends");
+        until_running(scratch.path(), &running(pid, Some("1.0.0-aa")));
+        kill_process(pid, Signal::KILL).expect("it runs");
+    }
+
+    #[test]
+    fn a_process_counts_from_the_end_of_its_command_until_its_own_end() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
         let root = scratch.path();
-        assert_eq!(left_running(root, VARIABLE), []);
-        let mut process =
-            Command::new("sleep").arg("600").env(VARIABLE, root).current_dir("/").spawn().expect("it starts");
-        until_running(root, &RunningProcess { pid: process.id(), tree: None });
+        let (mut shell, pid) = shell("sleep 600 & echo $!; wait", root);
+        assert_eq!(left_running(root, VARIABLE), [], "a health check is not the program");
+        shell.kill().expect("it runs");
+        shell.wait().expect("it was killed");
+        until_running(root, &running(pid, None));
         assert_eq!(left_running(&root.join("other"), VARIABLE), []);
-        process.kill().expect("it runs");
-        let ended =
-            || fs::read_to_string(format!("/proc/{}/stat", process.id())).is_ok_and(|stat| stat.contains(") Z "));
-        while !ended() {
-            std::thread::yield_now();
-        }
-        assert_eq!(left_running(root, VARIABLE), []);
-        process.wait().expect("it was killed");
+        kill_process(pid, Signal::KILL).expect("it runs");
+        until("its end", || left_running(root, VARIABLE).is_empty().then_some(()));
     }
 }

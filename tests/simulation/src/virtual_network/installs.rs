@@ -20,7 +20,8 @@ const PROBATION_MS: u64 = 20_000;
 /// Duration of the step `before-start`.
 const MIGRATION_MS: u64 = 4_000;
 
-fn with_probation() -> ActivationSettings {
+/// The settings of a product with a health check, as every virtual machine has them.
+pub fn with_probation() -> ActivationSettings {
     let health = HealthPolicy {
         check: HealthProbe::Node,
         interval_ms: 1_000,
