@@ -121,4 +121,20 @@ mod tests {
         kill_process(pid, Signal::KILL).expect("it runs");
         until("its end", || left_running(root, VARIABLE).is_empty().then_some(()));
     }
+
+    #[test]
+    fn a_process_is_found_until_it_ends_though_nobody_waited_for_it() {
+        let scratch = tempfile::tempdir().expect("a temporary directory");
+        let root = scratch.path();
+        // The parent lacks the variable, and never waits for its child.
+        let (mut shell, pid) = shell("(sleep 600 & echo $!; exec env -i sleep 600) &", root);
+        shell.wait().expect("it ends");
+        until_running(root, &running(pid, None));
+        let process = Path::new(PROC).join(pid.as_raw_pid().to_string());
+        let parent = stat_field(&process, FIELDS_BEFORE_PARENT).and_then(|pid| Pid::from_raw(pid.try_into().ok()?));
+        kill_process(pid, Signal::KILL).expect("it runs");
+        until("a zombie", || fs::read_to_string(process.join("stat")).ok().filter(|stat| stat.contains(") Z ")));
+        assert_eq!(left_running(root, VARIABLE), []);
+        kill_process(parent.expect("it has one"), Signal::KILL).expect("it runs");
+    }
 }
