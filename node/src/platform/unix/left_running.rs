@@ -39,15 +39,15 @@ pub(crate) fn left_running(root: &Path, variable: &str) -> Vec<RunningProcess> {
         let program = executable()?;
         let tree = releases.as_ref().and_then(|releases| entry_of(releases, &program));
         let is_marked = || environment(&entry.path()).split(|byte| *byte == 0).any(|variable| variable == mark);
-        // A process that has just ended has no parent any more, and no executable either.
-        let is_left = (tree.is_some() || is_marked()) && !is_own(pid) && executable().is_some();
+        // The executable is read again, because a check that ends meanwhile would look like an orphan.
+        let is_left = (tree.is_some() || is_marked()) && !is_in_own_process_tree(pid) && executable().is_some();
         is_left.then_some(RunningProcess { pid, tree })
     };
     fs::read_dir(PROC).into_iter().flatten().flatten().filter_map(inspect).collect()
 }
 
 /// Whether `pid` is the calling process or one of its descendants.
-fn is_own(pid: u32) -> bool {
+fn is_in_own_process_tree(pid: u32) -> bool {
     let parent = |pid: &u64| stat_field(&Path::new(PROC).join(pid.to_string()), FIELDS_BEFORE_PARENT);
     std::iter::successors(Some(pid.into()), parent).any(|pid| pid == u64::from(std::process::id()))
 }
