@@ -14,6 +14,7 @@ license: MIT OR Apache-2.0
 contents:
   - { src: updraft, dst: /usr/bin/updraft }
   - { src: "*.service", dst: /usr/lib/systemd/system/ }
+  - { src: updraft-device-policy, dst: /usr/lib/systemd/system-generators/updraft-device-policy }
   - { src: updraft.rules, dst: /usr/share/polkit-1/rules.d/50-updraft.rules }
   - { src: "man/*.gz", dst: /usr/share/man/man1/ }
   - { src: completions/updraft.bash, dst: /usr/share/bash-completion/completions/updraft }

@@ -17,6 +17,7 @@ use updraft_protocol::names::Product;
 use self::client::EngineClient;
 use self::images::ReleaseImage;
 use self::monitor::{ContainerMonitor, ContainerProblem};
+use crate::common::compose::image::ImageError;
 use crate::common::compose::policy::{self, Violations, mounted_file, mounts_mut, services_mut};
 use crate::common::compose::{self, BUNDLE_FILE, ComposeBundle, FILES_DIRECTORY, MAX_JSON_BYTES, VARIABLES_FILE};
 use crate::common::{atomic, bounded};
@@ -49,6 +50,8 @@ pub(crate) enum ContainersError {
     NotAllowed(Vec<String>),
     #[error("the release has no valid image for {0}; publish it with --compose")]
     InvalidImage(String),
+    #[error("the image of {service} is refused: {source}")]
+    RefusedImage { service: String, source: ImageError },
     #[error("`docker {command}` {detail}")]
     Engine { command: String, detail: String },
     #[error("{service} {problem}")]
@@ -143,7 +146,9 @@ impl Application {
         for (name, service) in services_mut(&mut model) {
             let image = bundled.get(name).and_then(|image| ReleaseImage::read(&tree, name, image, &self.project));
             let image = image.ok_or_else(|| ContainersError::InvalidImage(name.clone()))?;
+            image.check_config()?;
             service.extend([("image".to_owned(), json!(image.tag)), ("pull_policy".to_owned(), json!("never"))]);
+            policy::drop_mknod(service);
             images.push(image);
             for (path, mount) in mounts_mut(service).filter_map(|mount| Some((mounted_file(mount)?, mount))) {
                 if !copies.contains_key(&path) {

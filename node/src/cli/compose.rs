@@ -28,9 +28,10 @@ pub(super) struct BundleFlags {
 impl From<BundleError> for CommandError {
     fn from(error: BundleError) -> Self {
         match error {
-            BundleError::Refused(_) | BundleError::WouldLoseData { .. } | BundleError::NoImage(_) => {
-                Self::usage(error.to_string())
-            }
+            BundleError::Refused(_)
+            | BundleError::RefusedImage { .. }
+            | BundleError::WouldLoseData { .. }
+            | BundleError::NoImage(_) => Self::usage(error.to_string()),
             _ => Self::error(error.to_string()),
         }
     }

@@ -19,6 +19,8 @@ use updraft_protocol::names::Product;
 use crate::platform::dir::{Dir, to_path};
 use crate::platform::file::{self, FileKind, FileStat};
 
+mod grammar;
+pub(crate) mod image;
 pub(crate) mod policy;
 
 /// The file that makes a release a Compose application.

@@ -7,6 +7,7 @@ use updraft_protocol::digest::Digest;
 
 use super::monitor::{ApplicationState, Container};
 use super::*;
+use crate::common::compose::image::tests::disk;
 use crate::platform::file::symlink;
 
 struct Machine {
@@ -23,16 +24,20 @@ impl Machine {
         let tree = apps.join("shop/releases/1");
         fs::create_dir_all(tree.join("files")).expect("writable");
         symlink("releases/1", apps.join("shop/current")).expect("a link");
-        let config = json!({ "rootfs": { "diff_ids": [format!("sha256:{}", Digest::of(b"layer"))] } });
         let images = json!({ "web": { "config": "config.json", "layers": ["0.tar"] } });
         let bundle = json!({ "compose": { "services": { "web": service } }, "images": images });
         let product = "shop".parse().expect("a name");
         let machine =
             Self { _scratch: scratch, application: Application { product, project: "shop".into(), apps, state }, tree };
         machine.put(BUNDLE_FILE, &bundle.to_string());
-        machine.put("config.json", &config.to_string());
-        machine.put("0.tar", "layer");
+        machine.put_image(&json!({}), &[0; 1024]);
         machine
+    }
+
+    fn put_image(&self, settings: &Value, layer: &[u8]) {
+        let rootfs = json!({ "diff_ids": [format!("sha256:{}", Digest::of(layer))] });
+        self.put("config.json", &json!({ "config": settings, "rootfs": rootfs }).to_string());
+        fs::write(self.tree.join("0.tar"), layer).expect("writable");
     }
 
     fn put(&self, path: &str, content: &str) {
@@ -111,6 +116,35 @@ fn a_release_cannot_claim_a_layer_that_it_does_not_have() {
     assert_eq!(archive(), (true, true));
     machine.put("0.tar", "");
     assert_eq!(archive(), (false, false));
+}
+
+#[test]
+fn an_image_with_a_device_is_not_loaded() {
+    let machine = Machine::with_service(&json!({}));
+    machine.put_image(&json!({}), &disk());
+    let release = machine.accept().expect("the model is valid");
+    assert!(matches!(release.images[0].write_archive(&release.tree, &mut io::sink()), Err(ImageError::Device(_))));
+}
+
+#[test]
+fn an_image_cannot_name_the_volume_of_another_product() {
+    let machine = Machine::with_service(&json!({}));
+    machine.put_image(&json!({ "Volumes": { "/x,src=other_data": {} } }), &[]);
+    assert!(matches!(machine.accept(), Err(ContainersError::RefusedImage { source: ImageError::MalformedConfig, .. })));
+}
+
+#[test]
+fn a_container_makes_device_files_only_with_a_permission() {
+    for (service, dropped) in [
+        (json!({}), json!(["MKNOD"])),
+        (json!({ "cap_drop": ["NET_RAW"] }), json!(["NET_RAW", "MKNOD"])),
+        (json!({ "cap_drop": ["MKNOD"] }), json!(["MKNOD"])),
+        (json!({ "cap_add": ["MKNOD"] }), Value::Null),
+    ] {
+        let machine = Machine::with_service(&service);
+        let release = machine.application.accept(&["cap_add=MKNOD".to_owned()]).expect("accepted");
+        assert_eq!(release.model["services"]["web"]["cap_drop"], dropped, "{service}");
+    }
 }
 
 fn container(service: &str, status: &str, health: &str, exit_code: i64, restarts: u64) -> Container {

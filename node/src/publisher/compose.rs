@@ -12,6 +12,7 @@ use updraft_protocol::digest::Digest;
 
 use super::images::{ImageRequest, SourceImage, copy_layer, run};
 use crate::archive::ArchiveError;
+use crate::common::compose::image::{ImageError, check_config, check_layer};
 use crate::common::compose::policy::{self, Violations, mounted_file, mounts_mut, services_mut};
 use crate::common::compose::{BUNDLE_FILE, BundledImage, ComposeBundle, FILES_DIRECTORY, MAX_JSON_BYTES, copy_tree};
 use crate::common::{atomic, bounded};
@@ -40,6 +41,8 @@ pub(crate) enum BundleError {
     Archive(#[from] ArchiveError),
     #[error("no machine would accept this: {0}; docs/how-to/run-containers.md lists what a release may have")]
     Refused(#[from] Violations),
+    #[error("no machine would accept the image of {service}: {source}")]
+    RefusedImage { service: String, source: ImageError },
     #[error("the service {0} has no `image`; build the image, and name it there")]
     NoImage(String),
     #[error(
@@ -247,6 +250,8 @@ fn add_image(
     release: &Path,
     stored: &mut BTreeMap<Digest, String>,
 ) -> Result<BundledImage, BundleError> {
+    let refusal = |source| BundleError::RefusedImage { service: service.to_owned(), source };
+    check_config(&image.config_bytes).map_err(refusal)?;
     let config = format!("images/{service}/config.json");
     let path = release.join(&config);
     atomic::make_dirs(atomic::parent_of(&path))
@@ -256,7 +261,10 @@ fn add_image(
     for (number, (source, digest)) in image.layers.iter().enumerate() {
         if !stored.contains_key(digest) {
             let path = format!("images/{service}/{number}.tar");
-            copy_layer(source, *digest, &release.join(&path))?;
+            let copy = release.join(&path);
+            copy_layer(source, *digest, &copy)?;
+            let layer = std::fs::File::open(&copy).map_err(BundleError::io(&copy))?;
+            check_layer(io::BufReader::new(layer)).map_err(refusal)?;
             stored.insert(*digest, path);
         }
         layers.push(stored[digest].clone());

@@ -1,24 +1,36 @@
 //! The rules for a Compose model. Full access to a container engine equals root, which a publisher must not have.
 //!
 //! The lists name what passes, because Compose gets new keys every year. Compose fills in `${VARIABLES}` after this
-//! check, so no value that a rule depends on may contain one.
+//! check, so no value that a rule depends on may contain one. A key that passes does not make its value harmless: see
+//! [`grammar`].
 
 use std::collections::BTreeSet;
 use std::fmt;
 
 use serde_json::{Map, Value};
 
-/// Keys of a service that reach nothing outside its container. The machine replaces `image`.
-const HARMLESS_KEYS: &str = "cap_drop command cpus depends_on dns dns_search domainname entrypoint environment expose \
-    extra_hosts group_add healthcheck hostname image init labels mem_limit mem_reservation pids_limit ports read_only \
-    restart shm_size stdin_open stop_grace_period stop_signal tmpfs tty user working_dir";
+use super::grammar::{self, is_absolute_path, is_in, is_name, is_words};
+
+/// Keys of a service whose values mean something only inside its container. The machine replaces `image`.
+const FREE_TEXT_KEYS: &str = "command entrypoint healthcheck image";
+/// Keys of a service that need no permission, and the punctuation that their values may have.
+const WORD_KEYS: [(&str, &str); 6] = [
+    ("cpus init mem_limit mem_reservation pids_limit read_only shm_size stdin_open stop_grace_period tty", ".- "),
+    ("cap_drop depends_on dns_search domainname group_add hostname", "._-"),
+    ("restart stop_signal user", "._-:+"),
+    ("dns extra_hosts", "._-:=%[]"),
+    ("expose ports", "._-:/[] "),
+    ("working_dir", grammar::PATH_PUNCTUATION),
+];
+/// Log drivers that need no permission.
+const LOCAL_LOG_DRIVERS: &str = "json-file local none";
+/// Log options that need no permission.
+const LOCAL_LOG_OPTIONS: &str = "compress env env-regex labels labels-regex max-buffer-size max-file max-size mode tag";
 /// Keys that a machine allows as a whole: `privileged`.
-const ALLOWED_BY_KEY: &str = "deploy gpus logging oom_score_adj privileged sysctls ulimits";
+const ALLOWED_BY_KEY: &str = "deploy gpus oom_score_adj privileged sysctls ulimits";
 /// Keys that a machine allows for single values: `cap_add=NET_ADMIN`.
 const ALLOWED_BY_VALUE: &str =
     "cap_add cgroup container_name devices ipc network_mode pid runtime security_opt userns_mode uts";
-/// Maximum length of the name of a service, a volume or a network, in bytes.
-const MAX_NAME_BYTES: usize = 128;
 /// Maximum number of violations in a message.
 const MAX_LISTED: usize = 8;
 
@@ -90,19 +102,30 @@ pub(crate) fn mounts_mut(service: &mut Map<String, Value>) -> impl Iterator<Item
     service.get_mut("volumes").and_then(Value::as_array_mut).into_iter().flatten()
 }
 
-fn is_in(list: &str, key: &str) -> bool {
-    list.split(' ').any(|known| known == key)
+/// Takes from a service the capability to make device files, unless it adds that, which needs a permission.
+pub(crate) fn drop_mknod(service: &mut Map<String, Value>) {
+    let capabilities = |key| service.get(key).and_then(Value::as_array).cloned().unwrap_or_default();
+    let mut dropped = capabilities("cap_drop");
+    let covers_mknod =
+        |name: &Value| name.as_str().is_some_and(|name| is_in("ALL MKNOD CAP_MKNOD", &name.to_ascii_uppercase()));
+    // Compose refuses a capability that is there twice, and Podman one that is both added and dropped.
+    if !dropped.iter().chain(&capabilities("cap_add")).any(covers_mknod) {
+        dropped.push("MKNOD".into());
+        service.insert("cap_drop".to_owned(), dropped.into());
+    }
 }
 
-fn is_name(text: &str) -> bool {
-    text.len() <= MAX_NAME_BYTES
-        && text.starts_with(|c: char| c.is_ascii_alphanumeric())
-        && text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-'))
+/// Whether `value` is an object with no other keys than the words of `keys`.
+fn has_only(value: &Value, keys: &str) -> bool {
+    value.as_object().is_some_and(|fields| fields.keys().all(|key| is_in(keys, key)))
 }
 
-/// Whether `value` is an object with no other key than `key`.
-fn has_only(value: &Value, key: &str) -> bool {
-    value.as_object().is_some_and(|fields| fields.keys().all(|other| other == key))
+/// Whether a service's `deploy` only limits its resources.
+fn has_only_limits(deploy: &Value) -> bool {
+    let limits = &deploy["resources"]["limits"];
+    has_only(deploy, "resources")
+        && has_only(&deploy["resources"], "limits")
+        && (limits.is_null() || has_only(limits, "cpus memory pids"))
 }
 
 #[derive(Default)]
@@ -114,6 +137,12 @@ struct Review {
 impl Review {
     fn refuse(&mut self, place: &str, kind: ViolationKind) {
         self.violations.0.push((place.to_owned(), kind));
+    }
+
+    fn require(&mut self, place: &str, is_valid: bool) {
+        if !is_valid {
+            self.refuse(place, ViolationKind::Malformed);
+        }
     }
 
     /// The fields of an object; `null` has none.
@@ -163,15 +192,47 @@ impl Review {
                     if !is_name(name) || !network.is_null() && !has_only(network, "aliases") {
                         self.refuse(&format!("{place}.{name}"), ViolationKind::Unsupported);
                     }
+                    self.require(&format!("{place}.{name}.aliases"), is_words(&network["aliases"], "._-"));
                 }
             }
             "privileged" if *value == false => {}
-            "logging" if ["json-file", "local", "none"].iter().any(|driver| value["driver"] == *driver) => {}
-            "deploy" if has_only(value, "resources") && has_only(&value["resources"], "limits") => {}
-            _ if is_in(HARMLESS_KEYS, key) => {}
+            "tmpfs" => items.iter().for_each(|item| self.tmpfs(place, item)),
+            "logging" => self.logging(place, value),
+            "environment" => self.require(place, grammar::is_environment(value)),
+            "labels" => self.require(place, grammar::is_labels(value)),
+            "deploy" if has_only_limits(value) => self.require(place, is_words(value, ".- ")),
+            "devices" if !is_words(value, "/._-:=+@") => self.refuse(place, ViolationKind::Malformed),
+            _ if is_in(FREE_TEXT_KEYS, key) => {}
             _ if is_in(ALLOWED_BY_KEY, key) => self.permissions.extend([key.to_owned()]),
             _ if is_in(ALLOWED_BY_VALUE, key) => items.iter().for_each(|item| self.allow_value(place, key, item)),
-            _ => self.refuse(place, ViolationKind::Unsupported),
+            _ => match WORD_KEYS.iter().find(|(keys, _)| is_in(keys, key)) {
+                Some((_, punctuation)) => self.require(place, is_words(value, punctuation)),
+                None => self.refuse(place, ViolationKind::Unsupported),
+            },
+        }
+    }
+
+    fn tmpfs(&mut self, place: &str, item: &Value) {
+        if let Some(text) = self.literal(place, item) {
+            self.require(place, grammar::is_tmpfs(text));
+        }
+    }
+
+    fn logging(&mut self, place: &str, logging: &Value) {
+        self.require(place, has_only(logging, "driver options"));
+        let mut is_local = logging["driver"].as_str().is_some_and(|driver| is_in(LOCAL_LOG_DRIVERS, driver));
+        for (option, value) in self.fields(place, &logging["options"]) {
+            let place = &format!("{place}.options.{option}");
+            // Podman writes to any file that `path` names, whatever the driver is.
+            if !is_name(option) || is_in("path driver", &option.to_ascii_lowercase()) {
+                self.refuse(place, ViolationKind::Unsupported);
+            } else if is_in("compress max-buffer-size max-file max-size mode", option) {
+                self.require(place, is_words(value, ".- "));
+            }
+            is_local &= is_in(LOCAL_LOG_OPTIONS, option);
+        }
+        if !is_local {
+            self.permissions.insert("logging".to_owned());
         }
     }
 
@@ -179,7 +240,7 @@ impl Review {
         let item = if key == "devices" { item.get("source").unwrap_or(item) } else { item };
         let Some(text) = self.literal(place, item) else { return };
         let text = match key {
-            "network_mode" if text == "none" || text.starts_with("service:") => return,
+            "network_mode" if text == "none" || text.strip_prefix("service:").is_some_and(is_name) => return,
             "security_opt" if matches!(text, "no-new-privileges" | "no-new-privileges:true") => return,
             "devices" => text.split(':').next().unwrap_or(text),
             _ => text,
@@ -190,7 +251,8 @@ impl Review {
     fn mount(&mut self, place: &str, mount: &Value, model: &Value) {
         for (key, value) in self.fields(place, mount) {
             let is_known = match key.as_str() {
-                "type" | "source" | "target" | "tmpfs" => true,
+                "type" | "source" | "target" => true,
+                "tmpfs" => has_only(value, "size mode") && is_words(value, ". "),
                 "read_only" => value.is_boolean(),
                 "bind" => has_only(value, "create_host_path"),
                 "volume" => has_only(value, "nocopy"),
@@ -206,15 +268,13 @@ impl Review {
         let (Some(source), Some(kind)) = (source, self.literal(place, &mount["type"])) else { return };
         let climbs = source.starts_with('~') || source.split('/').any(|name| name == "..");
         match kind {
-            // Compose joins both with `:`, and the engine would take the rest as options.
-            _ if [source, target].iter().any(|path| path.contains([':', '\\'])) => {
-                self.refuse(place, ViolationKind::Malformed);
-            }
+            _ if !is_absolute_path(target) => self.refuse(place, ViolationKind::Malformed),
             "tmpfs" if source.is_empty() => {}
             "volume" if source.is_empty() || model["volumes"].get(source).is_some() => {}
             "bind" if climbs || mounted_file(mount).is_some_and(|path| path.is_empty()) || source.is_empty() => {
                 self.refuse(place, ViolationKind::Escape);
             }
+            "bind" if !grammar::is_path(source) => self.refuse(place, ViolationKind::Malformed),
             "bind" if source.starts_with('/') => {
                 self.permissions.insert(format!("{source}{}", if mount["read_only"] == true { ":ro" } else { "" }));
             }

@@ -109,6 +109,50 @@ fn no_permission_allows_what_reads_the_machine_or_reaches_another_product() {
 }
 
 #[test]
+fn ordinary_values_fit_their_grammars() {
+    let service = json!({
+        "ports": ["[::1]:${PORT:-80}:80/tcp", { "target": 53, "published": "53-54", "host_ip": "127.0.0.1" }],
+        "user": "${UID:?set it, please}:$GID", "hostname": "${HOST:-${UPDRAFT_NAME}}", "restart": "on-failure:3",
+        "tmpfs": ["/run", "/tmp:rw,noexec,size=50%,mode=1777"], "extra_hosts": ["host.docker.internal=host-gateway"],
+        "labels": ["traefik.http.routers.${NAME}.rule=Host(`a`, `b`)"], "environment": ["discovery.type=a,b", "TZ"],
+        "logging": { "driver": "json-file", "options": { "max-size": "${SIZE:-10m}", "tag": "{{.Name}}" } },
+        "depends_on": { "db": { "condition": "service_healthy", "required": true } }, "stop_signal": "SIGRTMIN+3",
+        "volumes": [{ "type": "tmpfs", "target": "/srv/Büro files/@cache", "tmpfs": { "size": "1g", "mode": 493 } }],
+    });
+    assert_eq!(policy::review(&with_service(&service)), Ok(BTreeSet::new()));
+}
+
+#[test]
+fn no_value_gets_another_meaning_when_an_engine_parses_it_again() {
+    let mount = |kind, source, target| json!({ "volumes": [{ "type": kind, "source": source, "target": target }] });
+    let log = |driver, option: &str, value| json!({ "logging": { "driver": driver, "options": { option: value } } });
+    for (service, kind) in [
+        (mount("volume", "", "/x,src=other_data"), Malformed),
+        (mount("tmpfs", "", "/x,type=bind,src=/"), Malformed),
+        (mount("bind", "./file", "/x\""), Malformed),
+        (mount("bind", "/srv,src=/", "/x"), Malformed),
+        (mount("volume", "data", "/../x"), Malformed),
+        (log("json-file", "path", "/file"), Unsupported),
+        (log("journald", "PATH", "/file"), Unsupported),
+        (log("local", "path=/file", ""), Unsupported),
+        (log("local", "max-size", "1m,path=/file"), Malformed),
+        (json!({ "tmpfs": "/x:dev" }), Malformed),
+        (json!({ "tmpfs": ["/x:size=1m,rbind"] }), Malformed),
+        (json!({ "tmpfs": ["/x:${OPTIONS:-dev}"] }), Variable),
+        (json!({ "devices": [{ "source": "/dev/ttyS0", "target": "/x,/dev/sda" }] }), Malformed),
+        (json!({ "environment": { "*": null } }), Malformed),
+        (json!({ "labels": { "com.docker.compose.project": "other" } }), Malformed),
+        (json!({ "labels": ["io.${X:-containers}.autoupdate=registry"] }), Malformed),
+        (json!({ "networks": { "default": { "aliases": ["a\nb"] } } }), Malformed),
+        (json!({ "hostname": "${UNSET:-a,b}" }), Malformed),
+        (json!({ "hostname": "$${UNSET:?a,b}" }), Malformed),
+        (json!({ "extra_hosts": ["a;b:192.0.2.1"] }), Malformed),
+    ] {
+        assert_eq!(violations(&with_service(&service)), [kind], "{service}");
+    }
+}
+
+#[test]
 fn no_two_products_share_a_project_or_the_prefix_of_a_volume() {
     let name = |product: &str| project_name(&product.parse().expect("a product"));
     let imitation = name("a_b");

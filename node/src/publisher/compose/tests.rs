@@ -5,9 +5,11 @@ use std::fs;
 use flate2::write::GzEncoder;
 
 use super::*;
+use crate::common::compose::image::tests::disk;
 use crate::common::compose::policy::ViolationKind;
 
-const LAYER: &[u8] = b"the content of a layer";
+/// An empty tar archive.
+const LAYER: &[u8] = &[0; 1024];
 
 fn config(arch: &str, settings: &Value) -> Vec<u8> {
     let rootfs = json!({ "diff_ids": [format!("sha256:{}", Digest::of(LAYER))] });
@@ -192,4 +194,14 @@ fn a_model_that_would_lose_data_or_escape_is_refused_before_any_download() {
     assert!(
         matches!(included, Err(BundleError::Refused(Violations(found))) if found[0].1 == ViolationKind::Unsupported)
     );
+}
+
+#[test]
+fn an_image_with_a_device_in_a_compressed_layer_is_not_published() {
+    let project = Project::new();
+    let rootfs = json!({ "diff_ids": [format!("sha256:{}", Digest::of(&disk()))] });
+    let config = json!({ "os": "linux", "architecture": "amd64", "rootfs": rootfs }).to_string();
+    project.index(&[("web:1", project.manifest(config.as_bytes(), &gzip(&disk())))]);
+    let result = project.image("layout", "x86_64");
+    assert!(matches!(result, Err(BundleError::RefusedImage { source: ImageError::Device(_), .. })), "{result:?}");
 }
