@@ -10,6 +10,9 @@ hosts=(seed peer peer2)
 
 fail() { echo "$*" >&2; exit 1; }
 
+# REASON: ends a script that cannot run here.
+skip() { echo "skipped: $*"; exit 77; }
+
 # Makes $scratch. It goes when this shell ends, and so do the machines.
 begin() {
     scratch=$(mktemp -d)

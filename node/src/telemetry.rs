@@ -127,7 +127,7 @@ mod tests {
 
     /// Runs in a process of its own, which it ends.
     #[test]
-    #[ignore = "it ends the process"]
+    #[ignore = "subprocess: it ends the process"]
     fn a_task_that_panics() {
         let [log] = BackgroundWriter::start([Box::new(std::io::stderr())]);
         init(LogLevel::Node, false, &log).expect("the first");
@@ -147,7 +147,7 @@ mod tests {
 
     /// Runs in a process of its own, because the log is global.
     #[test]
-    #[ignore = "another test runs it"]
+    #[ignore = "subprocess: another test runs it"]
     fn foreign_text_is_logged() {
         let [log] = BackgroundWriter::start([Box::new(std::io::stderr())]);
         init(LogLevel::Node, false, &log).expect("the first");

@@ -25,14 +25,14 @@ pub struct Browser {
 }
 
 impl Browser {
-    /// Starts Chromium with an empty profile. `None` if this machine has none.
+    /// Starts Chromium with an empty profile.
     ///
     /// # Panics
-    /// If it does not start.
-    pub fn start(profile: &Path) -> Option<Self> {
+    /// If this machine has none, or it does not start.
+    pub fn start(profile: &Path) -> Self {
         let works =
             |name: &&&str| Command::new(name).arg("--version").output().is_ok_and(|ended| ended.status.success());
-        let name = *NAMES.iter().find(works)?;
+        let name = *NAMES.iter().find(works).expect("there is no Chromium; on Debian: apt-get install chromium");
         // The browser reads descriptor 3 and writes to 4. Root has no sandbox, and the page is ours.
         let mut process = Command::new("sh")
             .args(["-c", "exec \"$0\" \"$@\" 3<&0 4>&1 </dev/null >/dev/null 2>&1", name])
@@ -50,7 +50,7 @@ impl Browser {
         browser.page = browser.call("Target.attachToTarget", &attached)["sessionId"].clone();
         // As if the window were in front.
         browser.call("Emulation.setFocusEmulationEnabled", &json!({ "enabled": true }));
-        Some(browser)
+        browser
     }
 
     /// Sends a protocol command and waits for its response.

@@ -167,8 +167,6 @@ mod tests {
 
     #[test]
     fn a_junction_is_retargeted_in_place() {
-        /// The error code that Wine returns.
-        const NOT_SUPPORTED: i32 = 50;
         let scratch = tempfile::tempdir().expect("a directory");
         let [link, old, new] = ["link", "old", "new"].map(|name| scratch.path().join(name));
         for directory in [&link, &old, &new] {
@@ -177,10 +175,7 @@ mod tests {
         let flags = FILE_FLAG_BACKUP_SEMANTICS | FILE_FLAG_OPEN_REPARSE_POINT;
         for target in [&old, &new] {
             let opened = OpenOptions::new().write(true).custom_flags(flags).open(&link).expect("it is there");
-            match set_junction(&opened, target) {
-                Err(error) if error.raw_os_error() == Some(NOT_SUPPORTED) => return,
-                set => set.expect("it is a directory"),
-            }
+            set_junction(&opened, target).expect("it is a directory");
             assert_eq!(fs::read_link(&link).expect("a junction"), *target);
             fs::write(link.join("file"), "").expect("it leads to a directory");
             assert!(target.join("file").exists());

@@ -204,10 +204,10 @@ mod tests {
         }
     }
 
-    /// Passes trivially on a machine without a time zone database.
     #[test]
+    #[ignore = "needs a time zone database"]
     fn a_named_zone_has_daylight_saving_time() {
-        let Ok(zone) = resolve_zone("Europe/Berlin") else { return };
+        let zone = resolve_zone("Europe/Berlin").expect("a time zone database");
         let offset_h =
             |time: &str| zone.offset_s(time.parse::<updraft_protocol::time::UtcTime>().expect("a time").unix()) / 3_600;
         assert_eq!(["2026-01-15T00:00:00Z", "2026-07-15T00:00:00Z", "2040-07-15T00:00:00Z"].map(offset_h), [1, 2, 2]);

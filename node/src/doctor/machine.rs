@@ -220,15 +220,13 @@ mod tests {
 
     use super::super::DoctorFinding;
     use super::*;
-    use crate::platform::access::tests::{has_users, other_users_directory};
+    use crate::platform::access::tests::other_users_directory;
     use crate::publisher::keys::KeyStore;
     use crate::runtime::startup::open::wall_clock;
 
     #[test]
+    #[ignore = "needs root"]
     fn an_install_directory_that_the_nodes_user_cannot_write_is_a_problem() {
-        if !has_users() {
-            return;
-        }
         let (data_dir, app) = (other_users_directory(), tempfile::tempdir().expect("a directory"));
         file::set_mode(&fs::File::open(app.path()).expect("there"), 0o755).expect("our own");
         let subscription = format!("[[subscriptions]]\nproduct = \"app\"\ndirectory = \"{}\"\n", app.path().display());

@@ -92,12 +92,12 @@ impl InstallDir {
 #[cfg(test)]
 mod tests {
     use std::fs;
-    use std::io::Write as _;
     use std::process::Command;
 
     use super::*;
 
     #[test]
+    #[ignore = "needs root, chattr and a file system with attributes"]
     fn an_immutable_file_blocks_no_other_and_is_reported() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
         let (directory, kept) = (InstallDir::new(scratch.path()), scratch.path().join("kept"));
@@ -108,10 +108,8 @@ mod tests {
         let newest = directory.list_kept(2).expect("readable").swap_remove(0).0;
         let protected = kept.join(&newest).join("file");
         let chattr = |change| Command::new("chattr").arg(change).arg(&protected).output();
-        if !chattr("+i").is_ok_and(|output| output.status.success()) {
-            let _ = writeln!(io::stderr(), "skipped: this needs root, and a file system with attributes");
-            return;
-        }
+        let changed = chattr("+i").expect("e2fsprogs");
+        assert!(changed.status.success(), "{changed:?}");
         let told = directory.prune_kept(0).expect_err("it stays").to_string();
         chattr("-i").expect("as before");
         assert!(told.contains("`chattr +i`"), "{told}");

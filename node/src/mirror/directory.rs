@@ -252,7 +252,7 @@ mod tests {
         let scratch = tempfile::tempdir().expect("a temporary directory");
         // The umask applies to the whole process.
         let mut shell = std::process::Command::new("sh");
-        shell.args(["-c", "umask 077; exec \"$0\" --exact mirror::directory::tests::write_here"]);
+        shell.args(["-c", "umask 077; exec \"$0\" --ignored --exact mirror::directory::tests::write_here"]);
         let program = std::env::current_exe().expect("this test");
         let output = shell.arg(program).env(WRITE_IN, scratch.path()).output().expect("a shell");
         assert!(output.status.success(), "{output:?}");
@@ -264,13 +264,13 @@ mod tests {
 
     const WRITE_IN: &str = "UPDRAFT_TEST_WRITE_IN";
 
-    /// Does something only in the process that the test above starts.
+    /// Runs in the process that the test above starts.
     #[tokio::test]
+    #[ignore = "subprocess: another test runs it"]
     async fn write_here() {
-        if let Some(directory) = std::env::var_os(WRITE_IN) {
-            let copy = MirrorDirectory::open(Path::new(&directory)).expect("opened");
-            copy.put("targets/a/b", 1, content(&[b"1"])).await.expect("written");
-        }
+        let directory = std::env::var_os(WRITE_IN).expect("the parent test sets it");
+        let copy = MirrorDirectory::open(Path::new(&directory)).expect("opened");
+        copy.put("targets/a/b", 1, content(&[b"1"])).await.expect("written");
     }
 
     #[tokio::test]

@@ -5,6 +5,7 @@ use proptest::prelude::*;
 use updraft_protocol::limits::LEAF_BYTES;
 use updraft_protocol::manifest::{ManifestBuilder, leaf_digests, subtree_root};
 use updraft_protocol::transfer::BlockRange;
+use updraft_test_support::small_disk::SmallDisk;
 
 use super::*;
 use crate::engine::io::BlockOutcome;
@@ -320,13 +321,12 @@ fn blocks_past_8_gib_land_where_they_belong() {
 }
 
 #[test]
+#[ignore = "needs root, to mount"]
 fn an_artifact_larger_than_the_disk_is_refused_before_the_first_byte() {
     let directory = temp();
+    let _disk = SmallDisk::mount(directory.path(), 16);
     let store = open(&directory);
     let length = 1 << 40;
-    if store.available_bytes().expect("measured") > length {
-        return; // This disk has room for the largest artifact that there can be.
-    }
     let manifest = mostly_zero(length, &noise(4 << 20, 31));
     let error = store.begin(&manifest).expect_err("no room");
     assert!(
@@ -338,8 +338,9 @@ fn an_artifact_larger_than_the_disk_is_refused_before_the_first_byte() {
 }
 
 #[test]
+#[ignore = "needs root, to mount"]
 fn an_artifact_can_be_removed_from_a_disk_that_takes_nothing_more() {
-    let Some(disk) = FewInodes::mount(40) else { return };
+    let disk = FewInodes::mount(40);
     let store = Store::open(disk.path()).expect("a new store");
     let bytes = noise(MIB, 33);
     let manifest = manifest_of(&bytes);

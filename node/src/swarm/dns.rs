@@ -147,7 +147,6 @@ impl Transport for DnsTransport {
 #[cfg(test)]
 mod tests {
     use std::fs;
-    use std::io::Write as _;
     use std::net::UdpSocket;
     use std::path::Path;
     use std::process::Command;
@@ -188,10 +187,11 @@ mod tests {
         }
     }
 
-    /// Does something only in the process that the test below starts, which has an `/etc` and a network of its own.
+    /// Runs in the process that the test below starts, which has an `/etc` and a network of its own.
     #[tokio::test]
+    #[ignore = "subprocess: another test runs it"]
     async fn resolve_here() {
-        let Some(etc) = std::env::var_os(ETC) else { return };
+        let etc = std::env::var_os(ETC).expect("the parent test sets it");
         let name = name("/dns4/seed.test/tcp/1").expect("it has a name");
         name.resolve().await.expect_err("there is no nameserver");
         let nameserver = UdpSocket::bind("127.0.0.53:53").expect("nobody else is here");
@@ -201,22 +201,17 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root and iproute2"]
     fn a_change_of_nameservers_is_noticed() {
         let etc = tempfile::tempdir().expect("a directory");
         fs::write(etc.path().join("nsswitch.conf"), "hosts: dns\n").expect("writable");
         fs::write(etc.path().join("resolv.conf"), "nameserver 127.0.0.99\n").expect("writable");
         let script = format!(
-            "ip link set lo up && mount --bind \"${ETC}\" /etc && exec \"$0\" --exact swarm::dns::tests::resolve_here"
+            "ip link set lo up && mount --bind \"${ETC}\" /etc && exec \"$0\" --ignored --exact swarm::dns::tests::resolve_here"
         );
         let mut unshare = Command::new("unshare");
         unshare.args(["-mn", "sh", "-c", &script]).arg(std::env::current_exe().expect("this test"));
         let ended = unshare.env(ETC, etc.path()).output().expect("util-linux");
-        // The exit code of a failed test.
-        assert_ne!(ended.status.code(), Some(101), "{ended:?}");
-        if !ended.status.success() {
-            let _ = writeln!(io::stderr(), "skipped: {}", String::from_utf8_lossy(&ended.stderr));
-            return;
-        }
         assert!(String::from_utf8_lossy(&ended.stdout).contains("1 passed"), "{ended:?}");
     }
 

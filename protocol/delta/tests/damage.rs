@@ -130,7 +130,7 @@ fn recompressing_needs_less_memory_than_the_data_has() {
 
 /// Nearly as many copies and regions as the format allows. The new content is made of 16 bytes from here and there.
 #[test]
-#[ignore = "needs ten seconds: run it after a change of limits or tables"]
+#[ignore = "takes ten seconds"]
 fn the_largest_tables_fit_into_memory() {
     const SECTIONS: usize = 16_000;
     const COPIES: usize = 390_000;

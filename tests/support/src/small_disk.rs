@@ -5,8 +5,6 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::print_note;
-
 /// Writes until the disk is full, or the file has `max_bytes`.
 pub fn fill(path: &Path, max_bytes: u64) {
     let Ok(mut file) = OpenOptions::new().create(true).append(true).open(path) else { return };
@@ -23,26 +21,25 @@ pub fn fill(path: &Path, max_bytes: u64) {
     }
 }
 
-/// A small disk of its own, where this user may have one.
+/// A small disk of its own.
 #[derive(Debug)]
 pub struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    /// Mounts a disk. Prints a note and returns `None` if that is not permitted.
+    /// Mounts a disk.
     ///
     /// # Panics
-    /// If there is no such directory.
-    pub fn mount(at: &Path, mib: u64) -> Option<Self> {
+    /// If this user may not mount.
+    pub fn mount(at: &Path, mib: u64) -> Self {
         fs::create_dir_all(at).expect("writable");
         let size = format!("size={mib}m,mode=1777");
-        let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", &size, "updraft-test"]).arg(at).output();
-        let why = match mounted {
-            Ok(output) if output.status.success() => return Some(Self(at.to_owned())),
-            Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
-            Err(error) => error.to_string(),
-        };
-        print_note(&format!("skipped: no small disk: {why}"));
-        None
+        let mounted = Command::new("mount")
+            .args(["-t", "tmpfs", "-o", &size, "updraft-test"])
+            .arg(at)
+            .output()
+            .expect("util-linux");
+        assert!(mounted.status.success(), "nothing can be mounted: {mounted:?}");
+        Self(at.to_owned())
     }
 
     pub fn path(&self) -> &Path {

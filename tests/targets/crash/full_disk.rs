@@ -1,6 +1,6 @@
 //! Full disks and read-only directories in the middle of an install, a probation or a rollback: the peer reports what
 //! is wrong and what to do, waits, and resumes by itself once that is repaired. It is not restarted, and loses no
-//! state. Small disks are tmpfs: without the right to mount, the tests print `skipped` and pass.
+//! state. Small disks are tmpfs, which only root can mount.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -88,6 +88,7 @@ fn check(all: &[FaultReport], stats: &CrashStats, least: usize) {
 }
 
 #[test]
+#[ignore = "needs root, to mount"]
 fn a_disk_that_fills_at_any_step_is_waited_for_without_a_restart() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let stats = CrashStats::default();
@@ -101,25 +102,23 @@ fn a_disk_that_fills_at_any_step_is_waited_for_without_a_restart() {
     ];
     let all = run_all(&scenarios, scratch.path(), |scenario, own| {
         let home = own.join("small");
-        let Some(disk) = SmallDisk::mount(&home, DISK_MIB) else { return Vec::new() };
+        let disk = SmallDisk::mount(&home, DISK_MIB);
         run(&CrashRig::prepare(PROGRAM, own, &home, &[]), scenario, DiskFault::Full, disk.path(), &stats)
     });
-    if !all.is_empty() {
-        check(&all, &stats, 14);
-    }
+    check(&all, &stats, 14);
 }
 
 /// The id of a user, and a group, without rights.
 const NOBODY: u32 = 65_534;
 
-/// The program as an unprivileged user, because `root` is never refused. `None` if no such user is available.
-pub(super) fn as_nobody(scratch: &Path) -> Option<TestProgram> {
+/// The program as an unprivileged user, because `root` is never refused.
+pub(super) fn as_nobody(scratch: &Path) -> TestProgram {
     let own = scratch.join("crash-node");
     if fs::hard_link(PROGRAM.0, &own).is_err() {
         fs::copy(PROGRAM.0, &own).expect("a copy of the program");
     }
     if !rustix::process::geteuid().is_root() {
-        return Some(PROGRAM);
+        return PROGRAM;
     }
     let start = scratch.join("as-nobody");
     let drop = format!("setpriv --reuid {NOBODY} --regid {NOBODY} --clear-groups --");
@@ -127,12 +126,8 @@ pub(super) fn as_nobody(scratch: &Path) -> Option<TestProgram> {
     for directory in [scratch, &start] {
         fs::set_permissions(directory, fs::Permissions::from_mode(0o755)).expect("our own");
     }
-    let tried = run_to_end(std::process::Command::new(&start).arg("--version"), "the program of somebody else");
-    if tried.code != Some(0) {
-        print_note(&format!("skipped: nobody else can be had: {tried:?}"));
-        return None;
-    }
-    Some(TestProgram(Box::leak(plain(&start).to_owned().into_boxed_str())))
+    run_to_end(std::process::Command::new(&start).arg("--version"), "the program of somebody else").succeeded();
+    TestProgram(Box::leak(plain(&start).to_owned().into_boxed_str()))
 }
 
 /// A rig below `own`, whose peer runs as an unprivileged user, as `program` does.
@@ -150,7 +145,7 @@ pub(super) fn prepare_as_nobody(program: TestProgram, own: &Path, shared: &'stat
 #[test]
 fn a_directory_that_may_not_be_written_any_more_is_waited_for_without_a_restart() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
-    let Some(program) = as_nobody(scratch.path()) else { return };
+    let program = as_nobody(scratch.path());
     let stats = CrashStats::default();
     let all = run_all(
         &[CrashScenario::Upgrade, CrashScenario::Unhealthy, CrashScenario::ActivatedRollback],
@@ -171,14 +166,14 @@ struct LowSpacePeer {
 }
 
 impl LowSpacePeer {
-    fn new(scratch: &Path, ticket: &str, free_kib: u64) -> Option<Self> {
+    fn new(scratch: &Path, ticket: &str, free_kib: u64) -> Self {
         let own = scratch.join(format!("{free_kib}-kib"));
-        let disk = SmallDisk::mount(&own, 2 * DISK_MIB)?;
+        let disk = SmallDisk::mount(&own, 2 * DISK_MIB);
         let subscription = format!("app={}", Self::install_dir(&own).display());
         let arguments = ["peer", "--join", ticket, "--subscribe", &subscription];
         let peer = NodeProcess::start(PROGRAM, &own.join("peer"), arguments);
         peer.until("the catalog", |status| !status.subscriptions.is_empty());
-        Some(Self { disk, peer, free_kib })
+        Self { disk, peer, free_kib }
     }
 
     fn install_dir(own: &Path) -> PathBuf {
@@ -201,15 +196,14 @@ fn fault_message(status: &StatusView) -> Option<String> {
 }
 
 #[test]
+#[ignore = "needs root, to mount"]
 fn a_peer_goes_on_by_itself_however_much_of_its_disk_was_missing() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let mut seed = seed(PROGRAM, scratch.path());
     let ticket = seed.ticket(&[]);
     // From nothing at all to a little less than the installer requires.
     let levels = [0, 64, 1_024, 3_000, 8_000, 20_000];
-    let tight: Option<Vec<LowSpacePeer>> =
-        levels.into_iter().map(|free_kib| LowSpacePeer::new(scratch.path(), &ticket, free_kib)).collect();
-    let Some(mut tight) = tight else { return };
+    let mut tight = levels.map(|free_kib| LowSpacePeer::new(scratch.path(), &ticket, free_kib));
     tight.iter().for_each(LowSpacePeer::fill);
     let source = scratch.path().join("source");
     for number in 0..40 {
@@ -244,11 +238,12 @@ fn a_peer_goes_on_by_itself_however_much_of_its_disk_was_missing() {
 }
 
 #[test]
+#[ignore = "needs root, to mount"]
 fn a_disk_with_space_for_two_trees_and_a_download_takes_every_update() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let own = scratch.path().join("small");
     // Copies for others, or a third tree, do not fit.
-    let Some(_disk) = SmallDisk::mount(&own, 60) else { return };
+    let _disk = SmallDisk::mount(&own, 60);
     let mut seed = seed(PROGRAM, scratch.path());
     let ticket = seed.ticket(&[]);
     let subscription = format!("app={}", own.join("app").display());

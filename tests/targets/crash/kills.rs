@@ -4,10 +4,10 @@
 //!
 //! After each crash `current` leads to a complete release whose every byte was signed, what the journal
 //! calls installed is installed, and the node goes on by itself to where it was going. What the installed program saved all the
-//! while is still there. Two of three nodes are another user than the program, and one of these has a disk that is full now
-//! and then.
+//! while is still there. In the campaign that needs root, two of three nodes are another user than the program, and one of
+//! these has a disk that is full now and then.
 //!
-//! An ordinary run kills some 520 times in the middle of something; `UPDRAFT_CRASH_KILLS=10000 cargo test -p updraft-tests --test crash -- --nocapture`
+//! An ordinary run kills some 520 times in the middle of something; `UPDRAFT_CRASH_KILLS=10000 cargo test -p updraft-tests --test crash -- --include-ignored --nocapture`
 //! kills as often as it says. `UPDRAFT_CRASH_SEED` repeats the choices of a run that failed.
 
 use std::collections::BTreeMap;
@@ -89,20 +89,34 @@ fn shares() -> [Vec<CrashScenario>; 3] {
 
 #[test]
 fn a_node_killed_anywhere_goes_on_and_current_is_always_whole() {
+    run_campaign(CampaignSetup::OneUser);
+}
+
+#[test]
+#[ignore = "needs root, to mount and to be another user"]
+fn a_node_of_another_user_killed_anywhere_goes_on_even_with_a_full_disk() {
+    run_campaign(CampaignSetup::TwoUsersAndSmallDisk);
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum CampaignSetup {
+    OneUser,
+    TwoUsersAndSmallDisk,
+}
+
+fn run_campaign(setup: CampaignSetup) {
     let started = Instant::now();
     let kills = number("UPDRAFT_CRASH_KILLS", KILLS);
     let stats = CrashStats::default();
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let place = |worker: usize| scratch.path().join(worker.to_string());
-    let small_disk = SmallDisk::mount(&place(WITH_A_SMALL_DISK).join("home"), DISK_MIB);
-    let nobody = as_nobody(scratch.path());
-    if !rustix::process::geteuid().is_root() {
-        print_note("skipped: without root, the nodes and the program are one user");
-    }
+    let needs_root = setup == CampaignSetup::TwoUsersAndSmallDisk;
+    let small_disk = needs_root.then(|| SmallDisk::mount(&place(WITH_A_SMALL_DISK).join("home"), DISK_MIB));
+    let nobody = needs_root.then(|| as_nobody(scratch.path()));
     // One node is the same user as the program.
-    let prepare = |worker: usize| match nobody.filter(|_| worker > 0) {
-        Some(program) => prepare_as_nobody(program, &place(worker), &SHARED),
-        None => CrashRig::prepare(PROGRAM, &place(worker), &place(worker).join("home"), &SHARED),
+    let prepare = |worker: usize| match nobody {
+        Some(program) if worker > 0 => prepare_as_nobody(program, &place(worker), &SHARED),
+        _ => CrashRig::prepare(PROGRAM, &place(worker), &place(worker).join("home"), &SHARED),
     };
     let steps = std::thread::scope(|scope| {
         let workers: Vec<_> = shares()

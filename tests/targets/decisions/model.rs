@@ -72,7 +72,7 @@ fn random_histories_break_no_rule() {
 }
 
 #[test]
-#[ignore = "new seeds, for as long as UPDRAFT_MODEL_SECONDS or UPDRAFT_MODEL_STEPS says"]
+#[ignore = "manual: new seeds, for as long as UPDRAFT_MODEL_SECONDS or UPDRAFT_MODEL_STEPS says"]
 fn explore() {
     // In microseconds, so that no later run repeats a seed of this one.
     let now_us = UNIX_EPOCH.elapsed().expect("a clock after 1970").as_micros();

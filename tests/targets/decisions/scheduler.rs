@@ -342,7 +342,7 @@ fn a_crowd_spreads_its_first_requests_to_a_complete_peer_over_time() {
 }
 
 #[test]
-#[ignore = "a table for people; minutes to an hour, by its sizes"]
+#[ignore = "measurement: a table for people; minutes to an hour, by its sizes"]
 #[allow(clippy::print_stdout, reason = "it is a table")]
 fn table() {
     let sizes = std::env::var("UPDRAFT_TABLE_PEERS").unwrap_or_else(|_| "10,100,1000".to_owned());

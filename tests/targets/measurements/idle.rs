@@ -120,7 +120,7 @@ fn a_few_nodes_fall_silent_once_they_have_nothing_to_do() {
 }
 
 #[test]
-#[ignore = "a measurement of a quarter of an hour, run by name"]
+#[ignore = "measurement: a quarter of an hour"]
 fn a_swarm_that_has_nothing_to_do() {
     let count = number("UPDRAFT_IDLE_NODES", 32);
     let window = Duration::from_secs(number("UPDRAFT_IDLE_SECONDS", 900) as u64);

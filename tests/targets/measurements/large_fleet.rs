@@ -29,7 +29,7 @@ const MACHINES: u32 = 100_000;
 const ROLLOUT_S: i64 = 3_600;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "a measurement of a hundred thousand machines, run by name"]
+#[ignore = "measurement: a hundred thousand machines"]
 async fn a_seed_lists_a_large_fleet() {
     let (cluster, _) = large_fleet::start(MACHINES).await;
     println!("the process has {} MiB, of which some was for making the machines", memory("self", "VmRSS:") >> 20);
@@ -157,7 +157,7 @@ impl TimedSeed {
 }
 
 #[test]
-#[ignore = "a measurement of a hundred thousand machines, run by name"]
+#[ignore = "measurement: a hundred thousand machines"]
 fn a_seed_takes_the_reports_of_a_large_fleet() {
     let start = UtcTime::from_unix(1_800_000_000);
     let mut repository = TestRepository::new(start);

@@ -200,7 +200,7 @@ impl ScaleReport {
 }
 
 #[test]
-#[ignore = "a measurement of two hundred nodes, run by name"]
+#[ignore = "measurement: two hundred nodes"]
 fn two_hundred_nodes() {
     let (nodes, mebibytes) = (number("UPDRAFT_SCALE_NODES", 200), number("UPDRAFT_SCALE_MIB", 16));
     let quiet = Duration::from_secs(10);

@@ -137,7 +137,7 @@ async fn a_release_costs_no_more_for_those_that_came_before() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "two hundred releases, run by name"]
+#[ignore = "measurement: two hundred releases"]
 async fn two_hundred_releases() {
     const COUNT: usize = 200;
     let _alone = super::ALONE.lock().await;

@@ -163,7 +163,7 @@ pub(super) fn disk() -> tempfile::TempDir {
 }
 
 #[test]
-#[ignore = "a measurement: run it in release, on a machine that does nothing else"]
+#[ignore = "measurement: run it in release, on a machine that does nothing else"]
 fn installing_takes_little_more_than_tar_and_sync() {
     let scratch = disk();
     let bench = InstallBench::new(scratch.path(), FILES, BYTES);
@@ -247,7 +247,7 @@ fn peer_peaks(bytes: usize) -> (u64, u64) {
 }
 
 #[test]
-#[ignore = "a measurement: half a gigabyte goes from a seed to a peer"]
+#[ignore = "measurement: half a gigabyte goes from a seed to a peer"]
 fn the_memory_of_a_peer_does_not_grow_with_the_artifact() {
     let (small, large) = (peer_peaks(50_000_000), peer_peaks(500_000_000));
     print_note(&format!("above idle: {} KiB for 50 MB, {} KiB for 500 MB", small.1 >> 10, large.1 >> 10));

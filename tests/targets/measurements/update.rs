@@ -100,7 +100,7 @@ impl UpdateBench {
 }
 
 #[test]
-#[ignore = "a measurement: run it in release, on a machine that does nothing else"]
+#[ignore = "measurement: run it in release, on a machine that does nothing else"]
 fn an_update_by_patch_touches_only_what_changed() {
     let scratch = disk();
     let update = UpdateBench::new(scratch.path());

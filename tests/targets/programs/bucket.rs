@@ -29,14 +29,14 @@ struct BucketFixture {
 
 impl BucketFixture {
     /// The machine `one` has a repository.
-    fn open(init: &[&str]) -> Option<Self> {
-        let weed = clients("conda/bin/weed")?.join("conda/bin/weed");
+    fn open(init: &[&str]) -> Self {
+        let weed = clients(&["conda/bin/weed"]).join("conda/bin/weed");
         let scratch = tempfile::tempdir().expect("a temporary directory");
         let store = SeaweedFs::start(&weed, &scratch.path().join("store"));
         let addresses = ports(2).iter().map(|port| format!("/ip4/{}/tcp/{port}", Ipv4Addr::from(IP))).collect();
         let site = Self { scratch, store, addresses };
         PROGRAM.run(&site.directory("one"), ["init", "--product", "app"].iter().chain(init)).succeeded();
-        Some(site)
+        site
     }
 
     fn directory(&self, name: &str) -> PathBuf {
@@ -70,8 +70,9 @@ impl BucketFixture {
 }
 
 #[test]
+#[ignore = "needs SeaweedFS"]
 fn machines_install_from_the_bucket_and_from_a_copy_in_it_while_there_is_no_seed() {
-    let Some(site) = BucketFixture::open(&["--guests"]) else { return };
+    let site = BucketFixture::open(&["--guests"]);
     let mut seed = site.seed("one", &["--bucket", &site.store.bucket()]);
     site.publish(&seed, "1.0.0");
     let copy = site.store.bucket().replace("updates?", "updates/copy?");
@@ -107,8 +108,9 @@ fn a_seed_without_stored_keys_signs_its_requests_with_those_of_its_instance_role
 }
 
 #[test]
+#[ignore = "needs SeaweedFS"]
 fn the_leader_and_its_standby_see_each_other_until_the_standby_is_the_leader() {
-    let Some(site) = BucketFixture::open(&[]) else { return };
+    let site = BucketFixture::open(&[]);
     let (bucket, two) = (site.store.bucket(), site.directory("two"));
     let mut leader = site.seed("one", &["--bucket", &bucket, "--name", "one"]);
     give_credentials(&two);
@@ -137,7 +139,7 @@ fn the_leader_and_its_standby_see_each_other_until_the_standby_is_the_leader() {
 
 /// Fails over repeatedly. Each time, the leader is in the middle of a publication, and was killed or still runs.
 fn fail_over_repeatedly(times: u64) {
-    let Some(site) = BucketFixture::open(&[]) else { return };
+    let site = BucketFixture::open(&[]);
     let mut seed = site.seed("one", &["--bucket", &site.store.bucket()]);
     site.publish(&seed, "1.0.0");
     let mut published = vec!["1.0.0".to_owned()];
@@ -171,12 +173,13 @@ fn fail_over_repeatedly(times: u64) {
 }
 
 #[test]
+#[ignore = "needs SeaweedFS"]
 fn seeds_fail_over_and_nothing_is_lost() {
     fail_over_repeatedly(4);
 }
 
 #[test]
-#[ignore = "takes minutes: the same fifty times"]
+#[ignore = "manual: the same fifty times, which takes minutes"]
 fn seeds_fail_over_fifty_times() {
     fail_over_repeatedly(50);
 }

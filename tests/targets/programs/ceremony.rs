@@ -356,11 +356,9 @@ fn a_key_under_a_passphrase_signs_with_it_alone() {
 }
 
 #[test]
+#[ignore = "needs OpenSSL"]
 fn openssl_reads_an_encrypted_key_and_writes_one() {
     let scratch = scratch();
-    if Command::new("openssl").arg("version").output().is_err() {
-        return;
-    }
     let holder = KeyHolder::new(scratch.path(), "holder");
     let secret = scratch.path().join("secret");
     write(&secret, "correct horse\n");

@@ -6,34 +6,22 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use rustix::process::geteuid;
 use updraft_tests::http;
-use updraft_tests::process::{NodeProcess, plain, print_note, run_to_end, seed, write};
+use updraft_tests::process::{NodeProcess, plain, run_to_end, seed, write};
 
 use crate::PROGRAM;
 
 pub(super) const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients");
 
-/// The directory of the installed clients, if `needed` is available: a path below that directory, or a command.
-pub(super) fn clients(needed: &str) -> Option<PathBuf> {
-    let clients_dir = std::env::var_os("UPDRAFT_TEST_CLIENTS").map(PathBuf::from);
+/// The directory of the installed clients. Panics unless each of `needed` is a path below it, or a command.
+pub(super) fn clients(needed: &[&str]) -> PathBuf {
+    const ADVICE: &str = "run tests/clients/install DIR, and set UPDRAFT_TEST_CLIENTS to DIR";
+    let clients_dir = PathBuf::from(std::env::var_os("UPDRAFT_TEST_CLIENTS").expect(ADVICE));
     let is_command = |name: &str| run_to_end(Command::new("which").arg(name), "which").code == Some(0);
-    let found = clients_dir.filter(|clients_dir| clients_dir.join(needed).exists() || is_command(needed));
-    if found.is_none() {
-        print_note(&format!(
-            "skipped: there is no {needed}; run tests/clients/install DIR, and set UPDRAFT_TEST_CLIENTS to DIR"
-        ));
+    for name in needed {
+        assert!(clients_dir.join(name).exists() || is_command(name), "there is no {name}; {ADVICE}");
     }
-    found
-}
-
-/// Like `clients`, for clients that run only as root.
-fn clients_for_root(needed: &[&str]) -> Option<PathBuf> {
-    if !geteuid().is_root() {
-        print_note(&format!("skipped: only root can run {}", needed[0]));
-        return None;
-    }
-    needed.iter().map(|name| clients(name)).collect::<Option<Vec<_>>>()?.pop()
+    clients_dir
 }
 
 /// A peer that has installed and serves a tree, and has lost its seed.
@@ -79,58 +67,66 @@ fn update(interpreter: &str, script: &str, clients_dir: &Path) -> String {
 }
 
 #[test]
+#[ignore = "needs apt and gpg"]
 fn apt_get_installs_from_a_peer() {
-    let Some(clients_dir) = clients("apt-get").filter(|_| clients("gpg").is_some()) else { return };
+    let clients_dir = clients(&["apt-get", "gpg"]);
     let said = update("bash", "apt.sh", &clients_dir);
     assert!(said.contains("updated to 2.0.0+b~1"), "{said}");
 }
 
 #[test]
+#[ignore = "needs root, dnf, rpmbuild and createrepo_c"]
 fn dnf_installs_from_a_peer() {
-    let Some(clients_dir) = clients_for_root(&["dnf", "rpmbuild", "createrepo_c"]) else { return };
+    let clients_dir = clients(&["dnf", "rpmbuild", "createrepo_c"]);
     let said = update("bash", "dnf.sh", &clients_dir);
     assert!(said.contains("updated to demo-2.0.0-1"), "{said}");
 }
 
 #[test]
+#[ignore = "needs root and pacman"]
 fn pacman_installs_from_a_peer() {
-    let Some(clients_dir) = clients_for_root(&["pacman"]) else { return };
+    let clients_dir = clients(&["pacman"]);
     let said = update("bash", "pacman.sh", &clients_dir);
     assert!(said.contains("updated to demo-2.0.0-1"), "{said}");
 }
 
 #[test]
+#[ignore = "needs electron-updater"]
 fn electron_updater_gets_the_changed_blocks_from_a_peer() {
-    let Some(clients_dir) = clients("npm/node_modules/electron-updater") else { return };
+    let clients_dir = clients(&["npm/node_modules/electron-updater"]);
     let said = update("node", "electron-app.js", &clients_dir);
     assert!(said.contains("updated to 2.0.0: demo-2.0.0.AppImage"), "{said}");
     assert!(said.contains("To download") && !said.contains("fallback"), "it asks for several ranges at once: {said}");
 }
 
 #[test]
+#[ignore = "needs Velopack"]
 fn velopack_updates_from_a_peer() {
-    let Some(clients_dir) = clients("python/velopack") else { return };
+    let clients_dir = clients(&["python/velopack"]);
     let said = update("python3", "velopack-app.py", &clients_dir);
     assert!(said.contains("updated to 2.0.0"), "{said}");
 }
 
 #[test]
+#[ignore = "needs skopeo"]
 fn skopeo_pulls_an_image_from_a_peer() {
-    let Some(clients_dir) = clients("skopeo") else { return };
+    let clients_dir = clients(&["skopeo"]);
     let said = update("python3", "image.py", &clients_dir);
     assert!(said.contains("updated to 2.0.0"), "{said}");
 }
 
 #[test]
+#[ignore = "needs npm and pip"]
 fn pip_and_npm_install_from_a_peer() {
-    let Some(clients_dir) = clients("npm") else { return };
+    let clients_dir = clients(&["npm"]);
     let said = update("python3", "indexes.py", &clients_dir);
     assert!(said.contains("pip installed version = '2.0.0'") && said.contains("npm installed 2.0.0"), "{said}");
 }
 
 #[test]
+#[ignore = "needs python-tuf"]
 fn python_tuf_downloads_from_a_peer() {
-    let Some(clients_dir) = clients("python/tuf") else { return };
+    let clients_dir = clients(&["python/tuf"]);
     let site = ClientFixture::open(|tree| write(&tree.join("bin/app"), "the program"));
     let (address, path) = (site.peer.http(), |name: &str| site.scratch.path().join(name));
     write(&path("root.json"), http::get(&address, "/metadata/1.root.json", &[]).body);

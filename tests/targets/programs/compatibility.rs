@@ -240,8 +240,9 @@ fn every_setting_means_what_it_meant() {
 }
 
 #[test]
+#[ignore = "needs openapi-spec-validator"]
 fn the_schemas_describe_what_was_recorded() {
-    let Some(clients) = crate::clients::clients("validators/openapi_spec_validator") else { return };
+    let clients = crate::clients::clients(&["validators/openapi_spec_validator"]);
     let mut command = Command::new("python3");
     command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/targets/schemas.py")).args(recordings());
     run_to_end(command.env("PYTHONPATH", clients.join("validators")), "the validators").succeeded();

@@ -142,7 +142,7 @@ fn the_corpora_stay_small() {
 
 /// Not a test: puts the seeds of every decoder beside its corpus, for fuzzing to start from.
 #[test]
-#[ignore = "writes into tests/fuzz/corpus"]
+#[ignore = "manual: writes into tests/fuzz/corpus"]
 fn write_the_seeds() {
     for decoder in ALL {
         let directory = directory("corpus", decoder.name);

@@ -18,12 +18,10 @@ fn addresses(dashboard: &ChildProcess) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Chromium"]
 async fn a_browser_answers_five_questions_about_a_large_fleet() {
     let profiles = tempfile::tempdir().expect("a directory");
-    let Some(mut browser) = Browser::start(&profiles.path().join("a")) else {
-        print_note("skipped: there is no Chromium here (apt-get install chromium)");
-        return;
-    };
+    let mut browser = Browser::start(&profiles.path().join("a"));
     let (seed, data_dir) = large_fleet::start(MACHINES).await;
     let arguments = ["dashboard", "--port", "0", "--allow", "rollout"];
     let dashboard = PROGRAM.spawn(&data_dir, arguments);
@@ -49,7 +47,7 @@ async fn a_browser_answers_five_questions_about_a_large_fleet() {
         changes_a_rollout(&mut browser);
 
         // The code was used. The terminal shows another one.
-        let mut other = Browser::start(&profiles.path().join("b")).expect("as before");
+        let mut other = Browser::start(&profiles.path().join("b"));
         other.open(&address);
         other.wait_for_text("This page needs a code");
         until("another address", || addresses(&dashboard).get(1).filter(|next| **next != address).cloned());
@@ -203,7 +201,7 @@ fn shows_a_refusal(browser: &mut Browser) {
 
 /// For work on the page: `cargo test -p updraft-tests --test programs show_a_large_fleet -- --ignored --nocapture`.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "serves until it is stopped"]
+#[ignore = "manual: serves until it is stopped"]
 async fn show_a_large_fleet() {
     let (_seed, data_dir) = large_fleet::start(MACHINES).await;
     let mut dashboard = PROGRAM.spawn(&data_dir, ["dashboard", "--allow", "rollout"]);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use data_encoding::BASE64;
 use serde_json::json;
 use updraft_tests::browser::Browser;
-use updraft_tests::process::{plain, print_note, until};
+use updraft_tests::process::{ChildProcess, plain, until};
 
 use crate::PROGRAM;
 
@@ -31,21 +31,20 @@ const IN_PICTURE: [&str; 14] = [
     "Roll back to 1.3.0",
 ];
 
-#[test]
-fn the_demo_shows_what_it_promises_and_the_readme_has_a_true_picture_of_it() {
-    let scratch = tempfile::tempdir().expect("a directory");
-    // First of all, because the rollout on the page does not wait for it.
-    let browser = Browser::start(&scratch.path().join("browser"));
-    let directory = scratch.path().join("demo");
-    let mut demo = PROGRAM.spawn(scratch.path(), ["demo", "--dir", plain(&directory)]);
-    let address = until("the address of the dashboard", || {
+/// Waits until the demo has told its story, and returns the address of its dashboard.
+fn wait_for_dashboard(demo: &mut ChildProcess) -> String {
+    until("the address of the dashboard", || {
         assert!(demo.ended().is_none(), "{}{}", demo.stdout(), demo.stderr());
         demo.stdout().lines().find(|line| line.starts_with("http://")).map(str::to_owned)
-    });
-    match browser {
-        Some(mut browser) => the_page_is_as_in_the_picture(&mut browser, &address),
-        None => print_note("skipped: there is no Chromium here (apt-get install chromium)"),
-    }
+    })
+}
+
+#[test]
+fn the_demo_shows_what_it_promises() {
+    let scratch = tempfile::tempdir().expect("a directory");
+    let directory = scratch.path().join("demo");
+    let mut demo = PROGRAM.spawn(scratch.path(), ["demo", "--dir", plain(&directory)]);
+    wait_for_dashboard(&mut demo);
 
     let said = demo.stdout();
     for part in [
@@ -69,7 +68,15 @@ fn the_demo_shows_what_it_promises_and_the_readme_has_a_true_picture_of_it() {
     PROGRAM.run(&directory.join("seed"), ["status"]).failed(8, "no node answers");
 }
 
-fn the_page_is_as_in_the_picture(browser: &mut Browser, address: &str) {
+#[test]
+#[ignore = "needs Chromium"]
+fn the_readme_has_a_true_picture_of_the_demo() {
+    let scratch = tempfile::tempdir().expect("a directory");
+    // First of all, because the rollout on the page does not wait for it.
+    let mut browser = Browser::start(&scratch.path().join("browser"));
+    let directory = scratch.path().join("demo");
+    let mut demo = PROGRAM.spawn(scratch.path(), ["demo", "--dir", plain(&directory)]);
+    let address = wait_for_dashboard(&mut demo);
     browser.resize(1_280, 640);
     browser.open(&address.replace("/#", "/?ask=rollout#"));
     for part in IN_PICTURE {
@@ -83,4 +90,5 @@ fn the_page_is_as_in_the_picture(browser: &mut Browser, address: &str) {
         let picture = BASE64.decode(picture["data"].as_str().expect("a text").as_bytes()).expect("base64");
         fs::write(PICTURE, picture).expect("writable");
     }
+    assert!(demo.terminate().success(), "{}", demo.stderr());
 }

@@ -71,24 +71,27 @@ fn written(interpreter: &str, script: &str, clients_dir: &Path, name: &str) -> i
 }
 
 #[test]
+#[ignore = "needs electron-updater"]
 fn electron_updater_updates_from_a_feed_of_a_peer() {
-    let Some(clients_dir) = clients("npm/node_modules/electron-updater") else { return };
+    let clients_dir = clients(&["npm/node_modules/electron-updater"]);
     let mirror = FeedPeer::of(written("node", "electron-app.js", &clients_dir, "demo-2.0.0.AppImage"));
     let said = mirror.update("node", "electron-app.js", "/feeds/electron/app", &clients_dir);
     assert!(said.contains("updated to 2.0.0: demo-2.0.0.AppImage"), "{said}");
 }
 
 #[test]
+#[ignore = "needs Velopack"]
 fn velopack_updates_from_a_feed_of_a_peer() {
-    let Some(clients_dir) = clients("python/velopack") else { return };
+    let clients_dir = clients(&["python/velopack"]);
     let mirror = FeedPeer::of(written("python3", "velopack-app.py", &clients_dir, "demo-2.0.0-full.nupkg"));
     let said = mirror.update("python3", "velopack-app.py", "/feeds/velopack/app", &clients_dir);
     assert!(said.contains("updated to 2.0.0"), "{said}");
 }
 
 #[test]
+#[ignore = "needs SWUpdate"]
 fn swupdate_installs_from_a_peer_and_reports() {
-    let Some(clients_dir) = clients("bin/swupdate") else { return };
+    let clients_dir = clients(&["bin/swupdate"]);
     let mirror = FeedPeer::of(written("python3", "device.py", &clients_dir, "update.swu"));
     let said = mirror.update("python3", "device.py", &format!("/token/{}/app", mirror.tokens[0]), &clients_dir);
     assert!(said.contains("updated to 2.0.0"), "{said}");
@@ -108,8 +111,9 @@ fn signed_for_tauri() -> FeedPeer {
 }
 
 #[test]
+#[ignore = "needs Tauri's updater"]
 fn tauri_updates_from_a_feed_of_a_peer() {
-    let Some(clients_dir) = clients("bin/tauri-app") else { return };
+    let clients_dir = clients(&["bin/tauri-app"]);
     let mirror = signed_for_tauri();
     let path = "feeds/tauri/app/{{target}}/{{arch}}/{{current_version}}?bundle={{bundle_type}}";
     let endpoint = format!("http://{}/{path}", mirror.peer.http());

@@ -10,7 +10,7 @@ use std::process::Command;
 use tempfile::TempDir;
 use updraft::control::views::{GateVerdict, GateView, InstallState, StatusView, SubscriptionView};
 use updraft_tests::cluster::has_installed;
-use updraft_tests::process::{NodeProcess, TestProgram, plain, print_note, script, seed, until, write};
+use updraft_tests::process::{NodeProcess, TestProgram, plain, script, seed, until, write};
 
 use crate::{BLOCKED_BY_POLICY, ERROR, NOTHING_TO_DO, OK, PROGRAM, ROLLED_BACK, VERIFICATION_FAILED};
 
@@ -204,14 +204,11 @@ fn publish_server(site: &InstallFixture, version: &str, does: &str) {
 }
 
 #[test]
+#[ignore = "needs root, for a PID namespace"]
 fn the_first_process_of_a_container_leaves_no_zombie_that_looks_alive() {
     let site = InstallFixture::new();
     let start = format!("exec unshare --pid --fork --mount-proc --kill-child -- {} \"$@\"", PROGRAM.0);
     script(&site.path("contained"), &start);
-    if !Command::new("unshare").args(["--pid", "--fork", "--mount-proc", "true"]).status().is_ok_and(|s| s.success()) {
-        print_note("skipped: no PID namespace can be made here");
-        return;
-    }
     let program = plain(&site.path("contained")).to_owned();
     let peer = site.peer(TestProgram(Box::leak(program.into_boxed_str())), "", SERVER);
     publish_server(&site, "1.0.0", "exec sleep 600");
@@ -343,10 +340,12 @@ fn a_unit_that_this_node_may_not_restart_is_no_fault_of_the_release() {
 struct SmallMount(PathBuf);
 
 impl SmallMount {
-    fn mount(path: &Path, options: &str) -> Option<Self> {
+    fn mount(path: &Path, options: &str) -> Self {
         fs::create_dir_all(path).expect("writable");
-        let mount = Command::new("mount").args(["-t", "tmpfs", "-o", options, "tmpfs"]).arg(path).output();
-        mount.is_ok_and(|ended| ended.status.success()).then(|| Self(path.to_owned()))
+        let mounted =
+            Command::new("mount").args(["-t", "tmpfs", "-o", options, "tmpfs"]).arg(path).output().expect("util-linux");
+        assert!(mounted.status.success(), "nothing can be mounted: {mounted:?}");
+        Self(path.to_owned())
     }
 
     fn remount(&self, options: &str) {
@@ -367,12 +366,10 @@ impl Drop for SmallMount {
 }
 
 #[test]
+#[ignore = "needs root, to mount"]
 fn a_full_and_a_read_only_disk_are_a_closed_gate_that_opens_by_itself() {
     let site = InstallFixture::new();
-    let Some(small) = SmallMount::mount(&site.path("apps"), "size=4m,nr_inodes=1000") else {
-        print_note("skipped: this user may not mount a file system");
-        return;
-    };
+    let small = SmallMount::mount(&site.path("apps"), "size=4m,nr_inodes=1000");
     let peer = site.peer(PROGRAM, "", "");
     site.publish("1.0.0", GOOD);
     let status = peer.until("the gate", |status| gate(status, "machine").is_some());

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 use updraft_tests::http::{self, TestResponse};
-use updraft_tests::process::{NodeProcess, installing_peer, print_note, run_to_end, seed, spawn, until, write};
+use updraft_tests::process::{NodeProcess, installing_peer, run_to_end, seed, spawn, until, write};
 
 use crate::PROGRAM;
 
@@ -54,18 +54,6 @@ fn content(salt: &str, lines: usize) -> Vec<u8> {
 
 // ---- a TUF client that is not ours ----------------------------------------------------------
 
-/// Whether python-tuf is here; CI installs it.
-pub(super) fn has_python_tuf() -> bool {
-    let found = Command::new("python3").args(["-c", "import tuf.ngclient"]).output();
-    let reason = match found {
-        Ok(output) if output.status.success() => return true,
-        Ok(output) => String::from_utf8_lossy(&output.stderr).lines().next_back().unwrap_or_default().to_owned(),
-        Err(error) => error.to_string(),
-    };
-    print_note(&format!("skipped: python-tuf is not installed ({reason}); `pip install tuf` brings it"));
-    false
-}
-
 /// Has python-tuf read a repository; `memory` is a directory for what it learns.
 pub(super) fn read_with_python_tuf(url: &str, root: &Path, memory: &Path, targets: &[&str]) -> Value {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("targets/tuf_client.py");
@@ -83,10 +71,8 @@ pub(super) fn downloaded(response: &Value, target: &str) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "needs python-tuf"]
 fn python_tuf_follows_the_repository_through_two_publications() {
-    if !has_python_tuf() {
-        return;
-    }
     let fixture = InteropSeed::open();
     let root = fixture.path("root.json");
     write(&root, fixture.get("/metadata/1.root.json").body);
@@ -150,11 +136,8 @@ const ALERTS: &str = include_str!("../../../docs/monitoring/updraft-alerts.yml")
 const DASHBOARD: &str = include_str!("../../../docs/monitoring/updraft-dashboard.json");
 
 #[test]
+#[ignore = "needs Prometheus"]
 fn prometheus_scrapes_a_seed_and_understands_the_alert_rules_and_the_dashboard() {
-    if Command::new("prometheus").arg("--version").output().is_err() {
-        print_note("skipped: there is no Prometheus here (apt-get install prometheus)");
-        return;
-    }
     let mut fixture = InteropSeed::open();
     let (rules, settings) = (fixture.path("alerts.yml"), fixture.path("prometheus.yml"));
     write(&rules, ALERTS);

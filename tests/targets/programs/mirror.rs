@@ -11,7 +11,7 @@ use updraft_tests::http;
 use updraft_tests::noise;
 use updraft_tests::process::{NodeProcess, installing_peer, plain, seed, spawn, until, write};
 
-use super::interop::{downloaded, has_python_tuf, read_with_python_tuf};
+use super::interop::{downloaded, read_with_python_tuf};
 use crate::PROGRAM;
 
 const TIMESTAMP: &str = "metadata/timestamp.json";
@@ -89,10 +89,8 @@ fn a_machine_uses_a_damaged_stick_again_once_it_is_mended() {
 }
 
 #[test]
+#[ignore = "needs python-tuf"]
 fn python_tuf_reads_a_copy_whenever_the_command_was_killed() {
-    if !has_python_tuf() {
-        return;
-    }
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let (seed, web) = (seed(PROGRAM, scratch.path()), scratch.path().join("web"));
     let (root, memory) = (scratch.path().join("root.json"), scratch.path().join("tuf client"));
@@ -134,9 +132,10 @@ fn python_tuf_reads_a_copy_whenever_the_command_was_killed() {
 }
 
 #[test]
+#[ignore = "needs root, to mount"]
 fn a_full_stick_keeps_its_copy_and_takes_the_next_one_when_there_is_space() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
-    let Some(disk) = SmallDisk::mount(&scratch.path().join("stick"), 16) else { return };
+    let disk = SmallDisk::mount(&scratch.path().join("stick"), 16);
     let seed = seed(PROGRAM, scratch.path());
     publish(&seed, scratch.path(), "1.0.0", 2 << 20);
     let copy = || seed.run(["mirror", plain(disk.path())]);

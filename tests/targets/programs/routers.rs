@@ -1,5 +1,5 @@
 //! NAT traversal with real nodes on networks of their own: which nodes connect, and whether pieces use those
-//! connections. Skipped, with the reason, where there can be no such networks.
+//! connections.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -13,29 +13,17 @@ use updraft_tests::routers::{ForwardingProtocol, RouterKind, TestInternet, find_
 
 use crate::PROGRAM;
 
-/// Set where the tests must not be skipped.
-const REQUIRED: &str = "UPDRAFT_TEST_ROUTERS";
-
 /// Routers that let each other's machines connect.
 const ROUTERS: [RouterKind; 4] =
     [RouterKind::SamePort, RouterKind::OtherPort, RouterKind::Firewall, RouterKind::Double];
 
-/// The value, or the reason why a test is skipped.
-fn unless_skipped<T>(found: Result<T, String>) -> Option<T> {
-    let skipped = |reason: String| {
-        assert!(std::env::var_os(REQUIRED).is_none(), "{REQUIRED} is set, but {reason}");
-        print_note(&format!("skipped: {reason}"));
-    };
-    found.map_err(skipped).ok()
-}
-
-fn internet() -> Option<TestInternet> {
-    unless_skipped(TestInternet::new())
+fn internet() -> TestInternet {
+    TestInternet::new().expect("a host that can run routers")
 }
 
 /// Like `internet`, with routers that can forward ports.
-fn internet_with_ports() -> Option<TestInternet> {
-    unless_skipped(find_miniupnpd())?;
+fn internet_with_ports() -> TestInternet {
+    find_miniupnpd().expect("a host that can forward ports");
     internet()
 }
 
@@ -54,16 +42,14 @@ fn peer(internet: &mut TestInternet, site: usize, data_dir: &Path, ticket: &str)
 }
 
 #[test]
+#[ignore = "needs root, nftables and IPv6"]
 fn nodes_of_one_link_find_each_other_though_nobody_answers_where_the_ticket_says() {
-    let Some(mut internet) = internet() else { return };
+    let mut internet = internet();
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let (site, data_dir) = (internet.site(RouterKind::SamePort), scratch.path().join("seed"));
     PROGRAM.run(&data_dir, ["init", "--product", "app"]).succeeded();
     let seed = internet.start(site, PROGRAM, &data_dir, ["seed", "--mdns", "--listen", "/ip6/::/tcp/0"]);
-    if internet.run(site, 0, "ip addr add fd00::2/64 dev eth0 nodad").code != Some(0) {
-        print_note("skipped: this system has no IPv6");
-        return;
-    }
+    internet.run(site, 0, "ip addr add fd00::2/64 dev eth0 nodad").succeeded();
     let ticket = seed.ticket(&["/ip4/203.0.113.1/tcp/4880".to_owned()]);
     let arguments = ["peer", "--join", &ticket, "--mdns"];
     // Each has addresses of one kind only.
@@ -75,8 +61,9 @@ fn nodes_of_one_link_find_each_other_though_nobody_answers_where_the_ticket_says
 }
 
 #[test]
+#[ignore = "needs root and nftables"]
 fn a_peer_whose_address_changes_is_back_at_once() {
-    let Some(mut internet) = internet() else { return };
+    let mut internet = internet();
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let (seed, ticket) = seed(&mut internet, scratch.path());
     // The system reports a lost address only to nodes that listen on all addresses.
@@ -93,8 +80,9 @@ fn a_peer_whose_address_changes_is_back_at_once() {
 }
 
 #[test]
+#[ignore = "needs root and nftables"]
 fn a_seed_is_reached_at_an_address_that_it_got_after_its_start() {
-    let Some(mut internet) = internet() else { return };
+    let mut internet = internet();
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let (site, data_dir) = (internet.site(RouterKind::Open), scratch.path().join("seed"));
     PROGRAM.run(&data_dir, ["init", "--product", "app"]).succeeded();
@@ -117,8 +105,9 @@ fn holds(status: &StatusView) -> bool {
 }
 
 #[test]
+#[ignore = "needs root and nftables"]
 fn peers_behind_routers_connect_and_exchange_pieces() {
-    let Some(mut internet) = internet() else { return };
+    let mut internet = internet();
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let (seed, ticket) = seed(&mut internet, scratch.path());
     // The first peer is one that everybody reaches. It sees the others at ports that lead nowhere.
@@ -140,8 +129,9 @@ fn peers_behind_routers_connect_and_exchange_pieces() {
 }
 
 #[test]
+#[ignore = "needs root and nftables"]
 fn a_public_peer_is_the_rendezvous_while_the_seed_is_down() {
-    let Some(mut internet) = internet() else { return };
+    let mut internet = internet();
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let (mut seed, ticket) = seed(&mut internet, scratch.path());
     // These routers change the port. Only a peer that was dialled from the listening port sees the right one.
@@ -164,8 +154,9 @@ fn a_public_peer_is_the_rendezvous_while_the_seed_is_down() {
 }
 
 #[test]
+#[ignore = "needs root, nftables and miniupnpd"]
 fn a_forwarded_port_helps_where_hole_punching_does_not() {
-    let Some(mut internet) = internet_with_ports() else { return };
+    let mut internet = internet_with_ports();
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let (_seed, ticket) = seed(&mut internet, scratch.path());
     let sites = [ForwardingProtocol::Pcp, ForwardingProtocol::NatPmp, ForwardingProtocol::Upnp].map(|protocol| {
@@ -197,8 +188,9 @@ fn a_forwarded_port_helps_where_hole_punching_does_not() {
 }
 
 #[test]
+#[ignore = "needs root, nftables and miniupnpd"]
 fn a_port_of_a_router_behind_another_one_does_not_help() {
-    let Some(mut internet) = internet_with_ports() else { return };
+    let mut internet = internet_with_ports();
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let (_seed, ticket) = seed(&mut internet, scratch.path());
     let site = internet.site(RouterKind::Double);
@@ -212,8 +204,9 @@ fn a_port_of_a_router_behind_another_one_does_not_help() {
 }
 
 #[test]
+#[ignore = "needs root and nftables"]
 fn forged_port_mappings_send_nobody_to_a_victim_and_keep_nobody_apart() {
-    let Some(mut internet) = internet() else { return };
+    let mut internet = internet();
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let site = internet.site(RouterKind::Open);
     let victim = internet.bystander(site);
@@ -265,7 +258,7 @@ fn milliseconds_to_connect(peer: &NodeProcess, others: usize) -> i64 {
 /// Connects new machines beside `beside` others, and with one behind another router.
 fn measure(one: RouterKind, other: RouterKind, beside: usize) {
     const ATTEMPTS: usize = 10;
-    let Some(mut internet) = internet() else { return };
+    let mut internet = internet();
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let (_seed, ticket) = seed(&mut internet, scratch.path());
     let sites = [internet.site(one), internet.site(other)];
@@ -281,7 +274,7 @@ fn measure(one: RouterKind, other: RouterKind, beside: usize) {
 }
 
 #[test]
-#[ignore = "takes minutes; shows how fast each pair of routers connects"]
+#[ignore = "measurement: how fast each pair of routers connects"]
 fn every_pair_of_routers_connects_at_the_first_attempt() {
     for (number, one) in ROUTERS.into_iter().enumerate() {
         for other in &ROUTERS[number..] {
@@ -297,7 +290,7 @@ fn share(one: RouterKind, other: RouterKind) {
     const BYTES: u32 = 64 << 20;
     /// Mbit/s.
     const UPLOAD: u32 = 20;
-    let Some(mut internet) = internet() else { return };
+    let mut internet = internet();
     internet.limit_links(UPLOAD, 100);
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let (seed, ticket) = seed(&mut internet, scratch.path());
@@ -322,7 +315,7 @@ fn share(one: RouterKind, other: RouterKind) {
 }
 
 #[test]
-#[ignore = "takes minutes; shows how fast two sites behind each pair of routers have a release"]
+#[ignore = "measurement: how fast two sites behind each pair of routers have a release"]
 fn two_sites_behind_routers_share_a_release() {
     for (number, one) in ROUTERS.into_iter().enumerate() {
         for other in &ROUTERS[number..] {

@@ -17,8 +17,9 @@ const OWN_SBOM: &str = r#"{"bomFormat":"CycloneDX","specVersion":"1.5","componen
     {"type":"library","name":"examplelib","version":"2.0","purl":"pkg:pypi/examplelib@2.0"}]}"#;
 
 #[test]
+#[ignore = "needs syft, osv-scanner, jq and zstd"]
 fn the_documented_script_names_the_machines_that_run_a_library() {
-    let Some(shell) = SeedShell::new(&["security/bin/syft", "security/bin/osv-scanner", "jq", "zstd"]) else { return };
+    let shell = SeedShell::new(&["security/bin/syft", "security/bin/osv-scanner", "jq", "zstd"]);
     shell.install("bin/who-runs", block(PAGE, "# who-runs"));
     let machine = |name| {
         let (ticket, subscription) =

@@ -38,9 +38,9 @@ pub(super) struct SeedShell {
 }
 
 impl SeedShell {
-    /// `None` unless each of the `needed` programs is installed.
-    pub(super) fn new(needed: &[&str]) -> Option<Self> {
-        let installed = needed.iter().map(|name| clients(name)).collect::<Option<Vec<_>>>()?.pop()?;
+    /// Panics unless each of the `needed` programs is installed.
+    pub(super) fn new(needed: &[&str]) -> Self {
+        let installed = clients(needed);
         let scratch = tempfile::tempdir().expect("a temporary directory");
         let (seed, home) = (seed(PROGRAM, scratch.path()), plain(scratch.path()));
         script(&scratch.path().join("bin/updraft"), &format!("exec '{}' \"$@\"", PROGRAM.0));
@@ -52,7 +52,7 @@ impl SeedShell {
             ("TICKET", seed.ticket(&[])),
         ];
         write(&scratch.path().join("build/file"), "content");
-        Some(Self { seed, variables, scratch })
+        Self { seed, variables, scratch }
     }
 
     pub(super) fn path(&self, name: &str) -> PathBuf {
@@ -93,12 +93,12 @@ impl SeedShell {
         versions
     }
 
-    fn with_openssl_signer() -> Option<Self> {
-        let shell = Self::new(&["openssl"])?;
+    fn with_openssl_signer() -> Self {
+        let shell = Self::new(&["openssl"]);
         shell.run("openssl genpkey -algorithm ed25519 -out key.pem").succeeded();
         script(&shell.path("good"), OPENSSL_SIGNER);
         shell.rotate_to("./good");
-        Some(shell)
+        shell
     }
 
     fn start_vault(&mut self) -> ChildProcess {
@@ -114,8 +114,9 @@ impl SeedShell {
 }
 
 #[test]
+#[ignore = "needs SoftHSM, pkcs11-tool and OpenSSL"]
 fn keys_in_softhsm_sign_roots_and_releases_that_a_machine_accepts() {
-    let Some(mut shell) = SeedShell::new(&["softhsm2-util", "pkcs11-tool", "openssl", "script"]) else { return };
+    let mut shell = SeedShell::new(&["softhsm2-util", "pkcs11-tool", "openssl", "script"]);
     let (peer, _) = installing_peer(PROGRAM, shell.scratch.path(), "peer", &shell.seed.ticket(&[]));
     write(&shell.path("softhsm.conf"), format!("directories.tokendir = {}", plain(&shell.path("tokens"))));
     shell.variables.push(("SOFTHSM2_CONF", plain(&shell.path("softhsm.conf")).to_owned()));
@@ -155,8 +156,9 @@ fn keys_in_softhsm_sign_roots_and_releases_that_a_machine_accepts() {
 }
 
 #[test]
+#[ignore = "needs Vault, cosign, jq and curl"]
 fn the_documented_pipeline_signs_in_vault_with_the_token_of_its_job() {
-    let Some(mut shell) = SeedShell::new(&["security/bin/vault", "security/bin/cosign", "jq", "curl"]) else { return };
+    let mut shell = SeedShell::new(&["security/bin/vault", "security/bin/cosign", "jq", "curl"]);
     let _vault = shell.start_vault();
     shell.install("ci/signer", block(PAGE, "# Vault"));
     shell.rotate_to("ci/signer");
@@ -195,8 +197,9 @@ fn the_documented_pipeline_signs_in_vault_with_the_token_of_its_job() {
 }
 
 #[test]
+#[ignore = "needs OpenSSL"]
 fn a_signer_that_fails_hangs_or_lies_changes_nothing() {
-    let Some(shell) = SeedShell::with_openssl_signer() else { return };
+    let shell = SeedShell::with_openssl_signer();
     shell.run("updraft targets draft --role releases-app --renew --output renewal.json").succeeded();
     let state = || {
         let head = shell.seed.json(["status"])["repository"]["head"]["timestamp_version"].clone();
@@ -229,8 +232,9 @@ fn a_signer_that_fails_hangs_or_lies_changes_nothing() {
 }
 
 #[test]
+#[ignore = "needs OpenSSL"]
 fn only_the_command_itself_runs_a_signer() {
-    let Some(mut shell) = SeedShell::with_openssl_signer() else { return };
+    let mut shell = SeedShell::with_openssl_signer();
     script(&shell.path("traced"), "touch ran; exec ./good \"$@\"");
     let publish = "updraft publish build --product app --version 1.0.0 --signer ./traced";
     shell.run(publish).failed(USAGE, "--data-dir");

@@ -1,5 +1,5 @@
 //! Releases that a real systemd starts: units that are restarted by its own jobs, units that crash, and a
-//! node that is in the unit which it restarts. Skipped, with the reason, where no systemd can be had.
+//! node that is in the unit which it restarts.
 
 use std::fs;
 use std::path::PathBuf;
@@ -49,8 +49,8 @@ impl SystemdFixture {
         self.path("apps").join("app")
     }
 
-    /// A machine with the node as a unit, and these units. None where there can be none.
-    fn boot(&self, keys: &str, start: &str, units: &[(&str, String)]) -> Option<SystemdMachine> {
+    /// A machine with the node as a unit, and these units.
+    fn boot(&self, keys: &str, start: &str, units: &[(&str, String)]) -> SystemdMachine {
         let text = format!(
             "ticket = \"{}\"\nlisten = [\"/ip4/127.0.0.1/tcp/0\"]\n[[subscriptions]]\nproduct = \"app\"\ndirectory = \"{}\"\n{keys}\n",
             self.ticket,
@@ -67,15 +67,9 @@ impl SystemdFixture {
         );
         let mut all = vec![(NODE, node)];
         all.extend(units.iter().cloned());
-        let machine = match SystemdMachine::boot(&self.path("machine"), &all) {
-            Ok(machine) => machine,
-            Err(reason) => {
-                print_note(&format!("skipped: {reason}"));
-                return None;
-            }
-        };
+        let machine = SystemdMachine::boot(&self.path("machine"), &all).expect("a host that can boot systemd");
         machine.systemctl(["start", NODE]).succeeded();
-        Some(machine)
+        machine
     }
 
     /// A unit of the product, with these lines in `[Service]`.
@@ -155,9 +149,10 @@ const ACTIVATION: &str =
     "restart = \"app\"\nhealth = { unit = \"app\", interval = \"200ms\", probation = \"1500ms\", timeout = \"60s\" }";
 
 #[test]
+#[ignore = "needs root and systemd"]
 fn a_unit_is_restarted_by_a_job_of_systemd_and_proves_itself_by_staying_active() {
     let site = SystemdFixture::new();
-    let Some(machine) = site.boot(ACTIVATION, &plain(), &[site.app("Restart=on-failure")]) else { return };
+    let machine = site.boot(ACTIVATION, &plain(), &[site.app("Restart=on-failure")]);
     site.publish("1.0.0", STAYS);
     site.until_installed("1.0.0");
     let first = machine.property(APP, "InvocationID");
@@ -174,12 +169,13 @@ fn a_unit_is_restarted_by_a_job_of_systemd_and_proves_itself_by_staying_active()
 }
 
 #[test]
+#[ignore = "needs root and systemd"]
 fn a_unit_that_systemd_has_given_up_starts_again_with_the_release_before() {
     let site = SystemdFixture::new();
     let unit = site.app("Restart=always\nRestartSec=20ms\n[Unit]\nStartLimitBurst=2\nStartLimitIntervalSec=600s");
     let keys =
         "restart = \"app\"\nhealth = { unit = \"app\", interval = \"1s\", probation = \"6s\", timeout = \"60s\" }";
-    let Some(machine) = site.boot(keys, &plain(), &[unit]) else { return };
+    let machine = site.boot(keys, &plain(), &[unit]);
     site.publish("1.0.0", STAYS);
     site.until_installed("1.0.0");
     site.publish("1.1.0", "exit 1");
@@ -195,6 +191,7 @@ fn a_unit_that_systemd_has_given_up_starts_again_with_the_release_before() {
 }
 
 #[test]
+#[ignore = "needs root and systemd"]
 fn a_node_in_the_unit_that_it_restarts_comes_back_as_the_next_one() {
     let site = SystemdFixture::new();
     let program = stripped(PROGRAM, site.scratch.path());
@@ -209,7 +206,7 @@ fn a_node_in_the_unit_that_it_restarts_comes_back_as_the_next_one() {
         program = PROGRAM.0
     );
     let keys = "restart = \"node\"\nmax_attempts = 1\nhealth = { unit = \"node\", interval = \"200ms\", probation = \"1500ms\", timeout = \"60s\" }";
-    let Some(machine) = site.boot(keys, &start, &[]) else { return };
+    let machine = site.boot(keys, &start, &[]);
     // A set, because a child that the node starts for a health check has the node's program at first.
     let runs = || -> Vec<String> {
         let all = machine.processes(NODE).into_iter().filter_map(program_of);
@@ -243,12 +240,13 @@ fn a_node_in_the_unit_that_it_restarts_comes_back_as_the_next_one() {
 }
 
 #[test]
+#[ignore = "needs root and systemd"]
 fn a_node_that_is_stopped_in_the_middle_of_an_activation_goes_on_with_it() {
     let site = SystemdFixture::new();
     let gate = site.path("gate");
     // Each start waits for its gate.
     let wait = format!("ExecStartPre=/bin/sh -c 'while ! test -e {}; do sleep 0.05; done'", gate.display());
-    let Some(machine) = site.boot(ACTIVATION, &plain(), &[site.app(&wait)]) else { return };
+    let machine = site.boot(ACTIVATION, &plain(), &[site.app(&wait)]);
     write(&gate, "open");
     site.publish("1.0.0", STAYS);
     site.until_installed("1.0.0");

@@ -103,9 +103,10 @@ fn browse(scratch: &Path, path: &str, more: &[&str]) -> String {
 }
 
 #[test]
+#[ignore = "needs oauth2-proxy and curl"]
 fn oauth2_proxy_signs_a_user_on_and_the_history_names_her() {
     const PROXY: &str = "oauth2-proxy/bin/oauth2-proxy";
-    let Some(clients) = clients(PROXY) else { return };
+    let clients = clients(&[PROXY]);
     let directory = tempfile::tempdir().expect("a temporary directory");
     let scratch = directory.path();
     let (seed, socket) = (seed(PROGRAM, scratch), scratch.join("dashboard.sock"));

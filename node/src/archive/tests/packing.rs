@@ -3,6 +3,8 @@
 use super::*;
 use crate::archive::inspect_packed;
 use crate::archive::pack::pack_with;
+use crate::platform::access::tests::other_users_directory;
+use crate::platform::access::{as_owner, is_root};
 use std::os::unix::net::UnixListener;
 
 /// Bytes that compress a little, the same each time.
@@ -151,14 +153,14 @@ fn a_link_to_a_directory_is_packed_as_a_link() {
 
 #[test]
 fn a_file_that_cannot_be_read_is_named() {
-    // Root reads everything.
-    if rustix::process::geteuid().is_root() {
-        return;
-    }
-    let tree = temporary();
-    make(tree.path(), &TestTree::from([(path(b"etc/key"), plain(*b"x"))]));
-    fs::set_permissions(tree.path().join("etc/key"), fs::Permissions::from_mode(0o000)).expect("a mode");
-    assert!(refused(tree.path()).contains("etc/key"));
+    // Root reads everything, so it packs as another user.
+    let tree = if is_root() { other_users_directory() } else { temporary() };
+    let error = as_owner(tree.path(), || {
+        make(tree.path(), &TestTree::from([(path(b"etc/key"), plain(*b"x"))]));
+        fs::set_permissions(tree.path().join("etc/key"), fs::Permissions::from_mode(0o000)).expect("a mode");
+        refused(tree.path())
+    });
+    assert!(error.contains("etc/key"), "{error}");
 }
 
 /// Packs a tree of two large files, and meddles once the first is being read.

@@ -134,12 +134,10 @@ fn labels_are_replaced_in_each_notation_and_the_rest_stays() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn root_creates_the_directories_of_its_command_line_and_none_of_the_nodes_file() {
     use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 
-    if !access::is_root() {
-        return;
-    }
     let scratch = tempfile::tempdir().expect("a directory");
     std::fs::set_permissions(scratch.path(), std::fs::Permissions::from_mode(0o755)).expect("writable");
     let [data_dir, new, old, chosen] =

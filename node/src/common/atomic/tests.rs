@@ -85,7 +85,7 @@ fn whatever_the_umask_all_may_enter_and_only_the_owner_may_write() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         // The umask applies to the whole process.
         let mut shell = std::process::Command::new("sh");
-        shell.args(["-c", &format!("umask {umask}; exec \"$0\" --exact common::atomic::tests::make_here")]);
+        shell.args(["-c", &format!("umask {umask}; exec \"$0\" --ignored --exact common::atomic::tests::make_here")]);
         let output = shell.arg(&program).env(MAKE_IN, directory.path()).output().expect("a shell");
         assert!(output.status.success(), "{output:?}");
         for path in ["opt", "opt/app"] {
@@ -97,12 +97,12 @@ fn whatever_the_umask_all_may_enter_and_only_the_owner_may_write() {
 
 const MAKE_IN: &str = "UPDRAFT_TEST_MAKE_IN";
 
-/// Does something only in the process that the test above starts.
+/// Runs in the process that the test above starts.
 #[test]
+#[ignore = "subprocess: another test runs it"]
 fn make_here() {
-    if let Some(directory) = std::env::var_os(MAKE_IN) {
-        make_dirs(&Path::new(&directory).join("opt/app")).expect("made");
-    }
+    let directory = std::env::var_os(MAKE_IN).expect("the parent test sets it");
+    make_dirs(&Path::new(&directory).join("opt/app")).expect("made");
 }
 
 #[test]

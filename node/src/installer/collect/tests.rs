@@ -1,12 +1,11 @@
 use super::*;
-use std::io::Write as _;
 use std::os::unix::fs::symlink;
 use std::process::Command;
 
 use updraft_test_support::{start, until};
 
 use super::super::contents::tests::files_in;
-use crate::platform::access::tests::{has_users, other_users_directory};
+use crate::platform::access::tests::other_users_directory;
 
 fn installed(names: &[&str]) -> (tempfile::TempDir, InstallDir) {
     let scratch = tempfile::tempdir().expect("a temporary directory");
@@ -88,18 +87,15 @@ fn a_release_that_runs_is_spared_until_it_ends() {
 struct BindMount(PathBuf);
 
 impl BindMount {
-    fn new(what: &Path, at: &Path) -> Option<Self> {
+    fn new(what: &Path, at: &Path) -> Self {
         Self::mount(Command::new("mount").arg("--bind").arg(what), at)
     }
 
-    fn mount(mount: &mut Command, at: &Path) -> Option<Self> {
+    fn mount(mount: &mut Command, at: &Path) -> Self {
         fs::create_dir_all(at).expect("writable");
-        let mounted = mount.arg(at).output();
-        if mounted.is_ok_and(|output| output.status.success()) {
-            return Some(Self(at.to_owned()));
-        }
-        let _ = writeln!(io::stderr(), "skipped: nothing can be mounted here");
-        None
+        let mounted = mount.arg(at).output().expect("util-linux");
+        assert!(mounted.status.success(), "nothing can be mounted: {mounted:?}");
+        Self(at.to_owned())
     }
 }
 
@@ -110,13 +106,12 @@ impl Drop for BindMount {
 }
 
 #[test]
+#[ignore = "needs root, to mount"]
 fn a_release_that_is_mounted_elsewhere_stays_until_it_is_not() {
     let (elsewhere, (scratch, directory)) =
         (tempfile::tempdir().expect("a temporary directory"), installed(&["1-a", "2-b"]));
     directory.switch("2-b").expect("it exists");
-    let Some(bound) = BindMount::new(&scratch.path().join("releases/1-a"), &elsewhere.path().join("html")) else {
-        return;
-    };
+    let bound = BindMount::new(&scratch.path().join("releases/1-a"), &elsewhere.path().join("html"));
     directory.collect_garbage(&[], 1).expect("nothing to remove");
     assert_eq!(left(&directory), ["1-a", "2-b"]);
     drop(bound);
@@ -125,19 +120,20 @@ fn a_release_that_is_mounted_elsewhere_stays_until_it_is_not() {
 }
 
 #[test]
+#[ignore = "needs root, to mount"]
 fn what_somebody_mounted_in_a_tree_is_never_emptied() {
     let precious = tempfile::tempdir().expect("a temporary directory");
     fs::write(precious.path().join("data"), b"precious").expect("writable");
     let (scratch, directory) = installed(&["1-a", "2-b"]);
     directory.switch("2-b").expect("it exists");
     let place = fs::canonicalize(scratch.path()).expect("there").join("releases/1-a/var");
-    let Some(bound) = BindMount::new(precious.path(), &place) else { return };
+    let bound = BindMount::new(precious.path(), &place);
     let survey = directory.plan_retention(&[], 1).expect("readable");
     let stays = survey.into_iter().find(|tree| tree.name == "1-a").expect("there").retained;
     directory.collect_garbage(&[], 1).expect("nothing to remove");
     let refused = directory.remove_release("1-a").expect_err("unpacking it again would remove it").to_string();
     let attempt = scratch.path().join("staging/7/var");
-    let second = BindMount::new(precious.path(), &attempt).expect("as before");
+    let second = BindMount::new(precious.path(), &attempt);
     let discarded = directory.discard("7");
     drop((bound, second));
     assert_eq!(all(precious.path()), ["data"], "it was emptied");
@@ -150,6 +146,7 @@ fn what_somebody_mounted_in_a_tree_is_never_emptied() {
 }
 
 #[test]
+#[ignore = "needs root, to mount"]
 fn a_release_of_an_image_stays_without_complaint_and_can_be_installed_again() {
     let ((image, _), scratch) = (installed(&["1-a", "2-b"]), tempfile::tempdir().expect("a temporary directory"));
     let [upper, work, at] = ["upper", "work", "app"].map(|name| scratch.path().join(name));
@@ -161,9 +158,7 @@ fn a_release_of_an_image_stays_without_complaint_and_can_be_installed_again() {
     // As containers have it.
     let options = format!("{layers},redirect_dir=off");
     let mut mount = Command::new("mount");
-    let Some(_overlay) = BindMount::mount(mount.args(["-t", "overlay", "-o", &options, "overlay"]), &at) else {
-        return;
-    };
+    let _overlay = BindMount::mount(mount.args(["-t", "overlay", "-o", &options, "overlay"]), &at);
     let directory = InstallDir::new(&at);
     directory.switch("2-b").expect("it exists");
     directory.collect_garbage(&[], 1).expect("nothing is wrong");
@@ -176,10 +171,8 @@ fn a_release_of_an_image_stays_without_complaint_and_can_be_installed_again() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn root_touches_nothing_through_a_link_in_another_users_directory() {
-    if !has_users() {
-        return;
-    }
     let (theirs, precious) = (other_users_directory(), tempfile::tempdir().expect("a temporary directory"));
     fs::create_dir(precious.path().join("7")).expect("writable");
     fs::create_dir_all(theirs.path().join("releases/1-a")).expect("writable");

@@ -11,7 +11,7 @@ use updraft_protocol::digest::Digest;
 use super::*;
 use crate::engine::install::Shared;
 use crate::platform::access::as_owner;
-use crate::platform::access::tests::{has_users, other_users_directory};
+use crate::platform::access::tests::other_users_directory;
 use crate::platform::file::{FileKind, FileStat};
 
 /// The digests and file status that unpacking records for the files of a tree.
@@ -298,10 +298,8 @@ fn written_files_are_kept_after_a_crash_during_removal() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_release_is_removed_though_another_user_wrote_into_it() {
-    if !has_users() {
-        return;
-    }
     let bed = Bed::at(other_users_directory(), &[]);
     bed.as_node(|| bed.install("1-a", &FILES));
     // The program is root's, and nobody else may move or empty the directories that it makes.

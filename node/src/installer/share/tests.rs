@@ -9,7 +9,7 @@ use super::super::contents::tests::{Bed, FILES};
 use super::*;
 use crate::archive::FileDigests;
 use crate::common::atomic::steps::{self, DiskStep};
-use crate::platform::access::tests::{FewInodes, has_users, other_users_directory};
+use crate::platform::access::tests::{FewInodes, other_users_directory};
 
 #[test]
 fn a_file_with_which_a_program_replaced_a_shared_one_is_kept() {
@@ -133,8 +133,9 @@ fn what_a_program_saves_while_another_path_is_refused_is_not_undone() {
 }
 
 #[test]
+#[ignore = "needs root, to mount"]
 fn what_is_shared_stays_there_though_the_disk_takes_no_link_to_it() {
-    let Some(disk) = FewInodes::mount(64) else { return };
+    let disk = FewInodes::mount(64);
     let at = |path: &str| disk.path().join(path);
     for directory in ["releases/1-a", "shared", "kept/1-a/shared"] {
         fs::create_dir_all(at(directory)).expect("writable");
@@ -154,8 +155,9 @@ fn what_is_shared_stays_there_though_the_disk_takes_no_link_to_it() {
 }
 
 #[test]
+#[ignore = "needs root, to mount"]
 fn the_newest_settings_are_found_without_space_to_keep_older_ones() {
-    let Some(disk) = FewInodes::mount(16) else { return };
+    let disk = FewInodes::mount(16);
     let bed = Bed::new(&["defaults.ini"]);
     bed.install("1-a", &FILES);
     bed.save("current/defaults.ini", "older");
@@ -370,8 +372,9 @@ fn what_was_shared_once_is_no_damage_when_it_is_not_any_more() {
 }
 
 #[test]
+#[ignore = "needs root, to mount"]
 fn what_releases_share_may_be_on_a_disk_of_its_own() {
-    let Some(disk) = FewInodes::mount(64) else { return };
+    let disk = FewInodes::mount(64);
     let bed = Bed::new(&["defaults.ini", "help/"]);
     fs::create_dir(bed.root()).expect("writable");
     symlink(disk.path(), bed.root().join(SHARED_DIR)).expect("writable");
@@ -399,10 +402,8 @@ fn settings_that_an_operator_prepared_win_and_nothing_is_lost() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_cannot_be_shared_is_refused_with_all_that_must_be_changed() {
-    if !has_users() {
-        return;
-    }
     let bed = Bed::at(other_users_directory(), &["defaults.ini"]);
     bed.as_node(|| bed.install("1-a", &FILES));
     // The program is root's, and so is what it makes.
@@ -425,10 +426,8 @@ fn what_cannot_be_shared_is_refused_with_all_that_must_be_changed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn settings_that_the_programs_user_hides_are_shared_all_the_same() {
-    if !has_users() {
-        return;
-    }
     let bed = Bed::at(other_users_directory(), &["conf/user.ini"]);
     bed.as_node(|| bed.install("1-a", &FILES));
     let conf = bed.root().join("shared/conf");
@@ -440,10 +439,8 @@ fn settings_that_the_programs_user_hides_are_shared_all_the_same() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn settings_in_a_directory_that_its_own_owner_may_not_write_in_are_shared() {
-    if !has_users() {
-        return;
-    }
     let bed = Bed::at(other_users_directory(), &["conf/user.ini"]);
     bed.as_node(|| {
         bed.write("staging/1/conf/user.ini", "default");

@@ -275,7 +275,6 @@ fn explain_denial(path: &Path) -> Option<String> {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use std::io::Write as _;
     use std::os::unix::fs::PermissionsExt as _;
     use std::process::Command;
 
@@ -284,28 +283,20 @@ pub(crate) mod tests {
     /// A user without an entry in `/etc/passwd`.
     const OTHER_UID: u32 = 54_321;
 
-    /// Whether a test can work as several users.
-    pub(crate) fn has_users() -> bool {
-        if !is_root() {
-            let _ = writeln!(io::stderr(), "skipped: this needs root");
-        }
-        is_root()
-    }
-
     /// A file system that takes few files and directories.
     pub(crate) struct FewInodes(tempfile::TempDir);
 
     impl FewInodes {
-        /// Prints a note and returns `None` if nothing can be mounted.
-        pub(crate) fn mount(inodes: u32) -> Option<Self> {
+        pub(crate) fn mount(inodes: u32) -> Self {
             let at = tempfile::tempdir().expect("a directory");
             let options = format!("nr_inodes={inodes},mode=0755");
-            let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", &options, "tmpfs"]).arg(at.path()).output();
-            if mounted.is_ok_and(|mounted| mounted.status.success()) {
-                return Some(Self(at));
-            }
-            let _ = writeln!(io::stderr(), "skipped: nothing can be mounted here");
-            None
+            let mounted = Command::new("mount")
+                .args(["-t", "tmpfs", "-o", &options, "tmpfs"])
+                .arg(at.path())
+                .output()
+                .expect("util-linux");
+            assert!(mounted.status.success(), "nothing can be mounted: {mounted:?}");
+            Self(at)
         }
 
         pub(crate) fn path(&self) -> &Path {
@@ -333,10 +324,8 @@ pub(crate) mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn what_root_does_in_a_users_directory_belongs_to_that_user() {
-        if !has_users() {
-            return;
-        }
         let directory = other_users_directory();
         let file = directory.path().join("file");
         as_owner(directory.path(), || fs::write(&file, "x").expect("the owner may write"));
@@ -346,10 +335,8 @@ pub(crate) mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn what_root_left_among_the_files_of_a_node_is_found() {
-        if !has_users() {
-            return;
-        }
         let directory = other_users_directory();
         let data_dir = directory.path();
         as_owner(data_dir, || fs::create_dir(data_dir.join("metadata")).expect("the owner may write"));
@@ -360,10 +347,8 @@ pub(crate) mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_user_cannot_pass_off_a_file_of_root_as_the_database() {
-        if !has_users() {
-            return;
-        }
         let directory = other_users_directory();
         let (settings, database) = (directory.path().join("updraft.toml"), directory.path().join("state.db"));
         fs::write(&settings, "# written by root, as the guides say\n").expect("writable");
@@ -393,8 +378,9 @@ pub(crate) mod tests {
     }
 
     #[test]
+    #[ignore = "needs root, to mount"]
     fn a_disk_without_inodes_is_not_called_full() {
-        let Some(disk) = FewInodes::mount(8) else { return };
+        let disk = FewInodes::mount(8);
         let full = disk.use_up();
         let said = || explain(&disk.path().join("new"), &full);
         assert!(said().contains("no inodes left"), "{}", said());
@@ -404,10 +390,8 @@ pub(crate) mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_refusal_names_the_user_and_what_keeps_it_out() {
-        if !has_users() {
-            return;
-        }
         let (directory, theirs) = (other_users_directory(), tempfile::tempdir().expect("a directory"));
         fs::set_permissions(theirs.path(), fs::Permissions::from_mode(0o700)).expect("writable");
         let secret = theirs.path().join("key.pem");

@@ -250,8 +250,9 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root, to mount"]
     fn a_disk_without_free_inodes_reuses_that_of_the_old_socket() {
-        let Some(disk) = FewInodes::mount(8) else { return };
+        let disk = FewInodes::mount(8);
         drop(bind(disk.path()).expect("binds"));
         disk.use_up();
         bind(disk.path()).expect("binds again");

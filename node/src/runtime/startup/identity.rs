@@ -156,8 +156,9 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root, to mount"]
     fn a_node_whose_key_is_damaged_starts_on_a_full_disk() {
-        let Some(disk) = FewInodes::mount(16) else { return };
+        let disk = FewInodes::mount(16);
         fs::write(disk.path().join("node.key"), "").expect("writable");
         disk.use_up();
         assert_eq!(load(disk.path(), true).expect("made anew").replaced, Some(IS_DAMAGED));

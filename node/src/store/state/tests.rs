@@ -468,9 +468,10 @@ fn holds_are_kept_by_version_and_lifted_one_by_one_or_together() {
 }
 
 #[test]
+#[ignore = "needs root, to mount"]
 fn a_node_can_record_the_rollback_of_a_release_that_filled_the_disk() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
-    let Some(disk) = SmallDisk::mount(&scratch.path().join("small"), 16) else { return };
+    let disk = SmallDisk::mount(&scratch.path().join("small"), 16);
     let database = StateDb::open(&disk.path().join("state.db")).expect("opened");
     fill(&disk.path().join("filler"), u64::MAX);
     for step in 0..20 {

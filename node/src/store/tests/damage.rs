@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use super::*;
 use crate::platform::access::as_owner;
-use crate::platform::access::tests::{has_users, other_users_directory};
+use crate::platform::access::tests::other_users_directory;
 
 #[test]
 fn corrupt_pieces_are_found_reported_and_fetched_again() {
@@ -174,10 +174,8 @@ fn a_directory_without_a_manifest_goes() {
 
 /// `artifacts` may be a disk of its own, with a directory that only root can read.
 #[test]
+#[ignore = "needs root"]
 fn what_others_put_beside_artifacts_keeps_no_store_from_opening() {
-    if !has_users() {
-        return;
-    }
     let directory = other_users_directory();
     let warnings = || as_owner(directory.path(), || open(&directory).warnings().to_vec());
     assert!(warnings().is_empty());

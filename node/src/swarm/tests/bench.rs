@@ -117,7 +117,7 @@ async fn measure(listen: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "a measurement, not a check"]
+#[ignore = "measurement: throughput and processor time"]
 async fn throughput_over_loopback() {
     for listen in [TCP, QUIC] {
         for _ in 0..3 {

@@ -1,6 +1,5 @@
 //! Tests that need their own network namespace, in which they can change addresses.
 
-use std::io::Write as _;
 use std::process::Command;
 
 use super::harness::SwarmNode;
@@ -13,12 +12,11 @@ fn ip(arguments: &str) {
     assert!(ended.status.success(), "ip {arguments}: {ended:?}");
 }
 
-/// Does something only in the process that the test below starts.
+/// Runs in the process that the test below starts.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "subprocess: another test runs it"]
 async fn change_the_mask_here() {
-    if std::env::var_os(HAS_OWN_NETWORK).is_none() {
-        return;
-    }
+    assert!(std::env::var_os(HAS_OWN_NETWORK).is_some(), "this would change the network of the host");
     ip("link set lo up");
     ip("addr add 192.0.2.1/32 dev lo");
     let mut node = SwarmNode::with_seed(1, "/ip4/0.0.0.0/tcp/0").await;
@@ -40,14 +38,11 @@ async fn change_the_mask_here() {
 }
 
 #[test]
+#[ignore = "needs root and iproute2"]
 fn an_address_whose_mask_changes_stays() {
-    if !Command::new("unshare").args(["-n", "true"]).status().is_ok_and(|status| status.success()) {
-        let _ = writeln!(std::io::stderr(), "skipped: no network namespace can be made here");
-        return;
-    }
     let mut unshare = Command::new("unshare");
     unshare.arg("-n").arg(std::env::current_exe().expect("this test"));
-    unshare.args(["--exact", "swarm::tests::own_network::change_the_mask_here"]).env(HAS_OWN_NETWORK, "1");
-    let ended = unshare.output().expect("it has just run");
+    unshare.args(["--ignored", "--exact", "swarm::tests::own_network::change_the_mask_here"]).env(HAS_OWN_NETWORK, "1");
+    let ended = unshare.output().expect("util-linux");
     assert!(String::from_utf8_lossy(&ended.stdout).contains("1 passed"), "{ended:?}");
 }

@@ -41,12 +41,8 @@ async fn messages_pass_both_ways_over_quic() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs IPv6 on loopback"]
 async fn messages_pass_both_ways_over_ipv6() {
-    if let Err(error) = std::net::TcpListener::bind("[::1]:0") {
-        use std::io::Write as _;
-        let _ = writeln!(std::io::stderr(), "skipped: no IPv6 loopback here: {error}");
-        return;
-    }
     messages_pass("/ip6/::1/tcp/0").await;
     messages_pass("/ip6/::1/udp/0/quic-v1").await;
 }

@@ -1,6 +1,6 @@
 //! Addresses that remote peers are sent, and slots that a flood of unadmitted connections leaves to others.
 
-use std::io::{self, ErrorKind, Write as _};
+use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -40,11 +40,9 @@ async fn announced_at(address: &str) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an address other than loopback"]
 async fn remote_peers_get_no_address_that_is_another_machine_to_them() {
-    let Some(ip) = outside() else {
-        let _ = writeln!(io::stderr(), "skipped: this machine has no address but loopback");
-        return;
-    };
+    let ip = outside().expect("an address other than loopback");
     let mut node = SwarmNode::with_seed(1, "/ip4/0.0.0.0/tcp/0").await;
     let is_outside = |address: &str| address.starts_with(&format!("/ip4/{ip}/"));
     if !is_outside(&node.addresses[0]) {

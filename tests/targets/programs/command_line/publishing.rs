@@ -5,7 +5,6 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{CWD, FileType, Mode, mknodat};
-use rustix::process::geteuid;
 use serde_json::Value;
 use updraft::control::client::ApiClient;
 use updraft::control::messages::ApiRequest;
@@ -46,12 +45,10 @@ fn of_others(directory: &Path, user: u32) -> Vec<PathBuf> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_root_does_in_the_directory_of_a_service_belongs_to_the_user_of_the_service() {
     /// A user without an entry in `/etc/passwd`.
     const SERVICE: u32 = 54_321;
-    if !geteuid().is_root() {
-        return;
-    }
     let scratch = scratch();
     fs::set_permissions(scratch.path(), fs::Permissions::from_mode(0o755)).expect("writable");
     let (data_dir, tree) = (scratch.path().join("seed"), tree(scratch.path()));

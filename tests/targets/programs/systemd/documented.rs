@@ -7,7 +7,7 @@ use tempfile::TempDir;
 use updraft::control::views::StatusView;
 use updraft_tests::cluster::has_installed;
 use updraft_tests::machine::SystemdMachine;
-use updraft_tests::process::{CommandRun, NodeProcess, plain, print_note, script, seed, until, write};
+use updraft_tests::process::{CommandRun, NodeProcess, plain, script, seed, until, write};
 use updraft_tests::self_update::{program_of, stripped, until_status};
 
 use super::{PROGRAM, STAYS, subscription};
@@ -36,8 +36,8 @@ struct PackageFixture {
 }
 
 impl PackageFixture {
-    /// With this unit, and these lines that change it. None if there can be no machine here.
-    fn new((unit, text): (&'static str, &str), changes: &str) -> Option<Self> {
+    /// With this unit, and these lines that change it.
+    fn new((unit, text): (&'static str, &str), changes: &str) -> Self {
         let scratch = tempfile::tempdir().expect("a temporary directory");
         let root = scratch.path().join("root");
         for relative in ["opt", "usr/local/bin", "var/lib"] {
@@ -53,16 +53,10 @@ impl PackageFixture {
         let drop_in = format!("{unit}.d/changes.conf");
         let units =
             [(unit, here(text)), (APP.0, here(APP.1)), (USER.0, here(USER.1)), (drop_in.as_str(), here(changes))];
-        let machine = match SystemdMachine::boot(scratch.path(), &units) {
-            Ok(machine) => machine,
-            Err(reason) => {
-                print_note(&format!("skipped: {reason}"));
-                return None;
-            }
-        };
+        let machine = SystemdMachine::boot(scratch.path(), &units).expect("a host that can boot systemd");
         let site = Self { machine, scratch, unit };
         site.sh(AFTER_INSTALL).succeeded();
-        Some(site)
+        site
     }
 
     fn sh(&self, script: &str) -> CommandRun {
@@ -92,13 +86,10 @@ impl PackageFixture {
 }
 
 #[test]
+#[ignore = "needs systemd-analyze 250 or later"]
 fn systemd_rates_the_exposure_of_both_units_at_most_4() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let analyze = || std::process::Command::new("systemd-analyze");
-    if !analyze().arg("--help").output().is_ok_and(|help| String::from_utf8_lossy(&help.stdout).contains("--threshold"))
-    {
-        return print_note("skipped: there is no systemd-analyze of version 250 or later");
-    }
     for (unit, text) in [SEED, PEER] {
         let path = scratch.path().join(unit);
         write(&path, text);
@@ -109,8 +100,9 @@ fn systemd_rates_the_exposure_of_both_units_at_most_4() {
 }
 
 #[test]
+#[ignore = "needs root and systemd"]
 fn the_unit_of_a_seed_starts_reloads_and_is_not_started_again_with_a_wrong_configuration() {
-    let Some(site) = PackageFixture::new(SEED, "") else { return };
+    let site = PackageFixture::new(SEED, "");
     let setup = "updraft setup seed --product editor --listen /ip4/127.0.0.1/tcp/0 --http off";
     site.sh(setup).succeeded();
     site.sh(setup).succeeded();
@@ -145,10 +137,11 @@ fn published(scratch: &Path, version: &str, tree: impl Fn(&Path)) -> (NodeProces
 }
 
 #[test]
+#[ignore = "needs root and systemd"]
 fn one_command_makes_a_peer_run() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let (seed, _) = published(scratch.path(), "1.0.0", |tree| write(&tree.join("file"), "text"));
-    let Some(site) = PackageFixture::new(PEER, "") else { return };
+    let site = PackageFixture::new(PEER, "");
     let ticket = seed.ticket(&[]);
     let flags = format!("--join {ticket} --subscribe app=/opt/apps/app --listen /ip4/127.0.0.1/tcp/0");
     site.sh(&format!("updraft setup peer {flags}")).succeeded();
@@ -164,13 +157,14 @@ fn one_command_makes_a_peer_run() {
 }
 
 #[test]
+#[ignore = "needs root and systemd"]
 fn what_the_unit_of_a_peer_has_started_outlives_the_node_or_is_started_again() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let (_seed, keys) = published(scratch.path(), "1.0.0", |tree| {
         script(&tree.join("service"), STAYS);
         script(&tree.join("start"), "./service >/dev/null 2>&1 </dev/null &\necho $! > /opt/editor/pid");
     });
-    let Some(site) = PackageFixture::new(PEER, "") else { return };
+    let site = PackageFixture::new(PEER, "");
     site.sh(block("## Add a product", "sh")).succeeded();
     site.configure(&format!("{keys}directory = \"/opt/editor\"\nactivate = [\"./start\"]\n"));
     site.start();
@@ -196,10 +190,11 @@ fn what_the_unit_of_a_peer_has_started_outlives_the_node_or_is_started_again() {
 }
 
 #[test]
+#[ignore = "needs root and systemd"]
 fn publishing_updraft_updates_the_peers_that_the_package_runs() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let (seed, _) = published(scratch.path(), "1.0.0", |tree| write(&tree.join("file"), "text"));
-    let Some(site) = PackageFixture::new(PEER, "") else { return };
+    let site = PackageFixture::new(PEER, "");
     let setup = format!("updraft setup peer --join {} --listen /ip4/127.0.0.1/tcp/0", seed.ticket(&[]));
     site.sh(&setup).succeeded();
     let program = scratch.path().join("updraft");
@@ -224,6 +219,7 @@ fn publishing_updraft_updates_the_peers_that_the_package_runs() {
 }
 
 #[test]
+#[ignore = "needs root and systemd"]
 fn what_is_assigned_runs_as_a_service_of_its_own_until_it_is_not() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let program = scratch.path().join("editor");
@@ -233,7 +229,7 @@ fn what_is_assigned_runs_as_a_service_of_its_own_until_it_is_not() {
     seed.run(["publish", path, "--product", "editor", "--version", "1.0.0"]).succeeded();
     seed.run(["assign", "editor", "--all"]).succeeded();
     // Here is no polkit, which would let another user restart services.
-    let Some(site) = PackageFixture::new(PEER, "[Service]\nUser=root\n") else { return };
+    let site = PackageFixture::new(PEER, "[Service]\nUser=root\n");
     site.sh("chown -R root: /var/lib/updraft /opt/apps /opt/updraft").succeeded();
     let service = "updraft-app@{product}.service";
     let health = format!("{{ unit = \"{service}\", interval = \"200ms\", probation = \"1s\" }}");
