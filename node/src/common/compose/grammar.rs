@@ -62,9 +62,10 @@ pub(super) fn is_words(value: &Value, punctuation: &str) -> bool {
     }
 }
 
-/// Whether `value` is an `environment`. Podman takes `NAME*` as a pattern for its own variables.
+/// Whether `value` is an `environment`. Podman takes `NAME*` as a pattern for its own variables, so a name has
+/// no variable that could become one.
 pub(super) fn is_environment(value: &Value) -> bool {
-    has_names(value, |name| consists_of(&without_variables(name), "._-:/@[] "))
+    has_names(value, |name| consists_of(name, "._-:/@[] "))
 }
 
 /// Whether `value` has labels, none of which is reserved, or can become so by a variable.
@@ -73,7 +74,9 @@ pub(super) fn is_labels(value: &Value) -> bool {
         let may_begin_with = |prefix: &&str| {
             name.starts_with(prefix) || name.split_once('$').is_some_and(|(literal, _)| prefix.starts_with(literal))
         };
-        consists_of(&without_variables(name), "._-:/@[]* ") && !RESERVED_LABELS.iter().any(may_begin_with)
+        // An `=` within a variable does not end the name.
+        let is_whole = name.matches('{').count() == name.matches('}').count();
+        is_whole && consists_of(&without_variables(name), "._-:/@[]* ") && !RESERVED_LABELS.iter().any(may_begin_with)
     })
 }
 

@@ -140,6 +140,7 @@ fn no_value_gets_another_meaning_when_an_engine_parses_it_again() {
         (json!({ "tmpfs": ["/x:size=1m,rbind"] }), Malformed),
         (json!({ "tmpfs": ["/x:${OPTIONS:-dev}"] }), Variable),
         (json!({ "devices": [{ "source": "/dev/ttyS0", "target": "/x,/dev/sda" }] }), Malformed),
+        (json!({ "environment": ["${UNSET:+=}*"] }), Malformed),
         (json!({ "environment": { "*": null } }), Malformed),
         (json!({ "labels": { "com.docker.compose.project": "other" } }), Malformed),
         (json!({ "labels": ["io.${X:-containers}.autoupdate=registry"] }), Malformed),
