@@ -3,6 +3,7 @@
 use updraft_engine::io::{Effect, Input, Now, OperatorCommand, SwarmEffect, SwarmInput};
 use updraft_engine::transfer::web_seeds::id_of;
 use updraft_engine::{Engine, EngineConfig};
+use updraft_protocol::head::Head;
 use updraft_protocol::meta::{MetaFile, MetaRequest, MetaResponse};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
@@ -165,4 +166,31 @@ fn an_operator_command_ends_the_backoff_of_a_web_seed() {
     // The backoff would last at least half a minute.
     node.run(10, serve(&repository));
     assert_ne!(node.version(), 0);
+}
+
+/// Responds like a web seed: its head has no inlined files.
+fn serve_files(repository: &TestRepository, has_channels: bool) -> impl Fn(&MetaFile) -> Result<MetaResponse, String> {
+    move |file| match file {
+        MetaFile::Head => {
+            let head = Head::from_trusted(&repository.signed.trusted, Vec::new()).expect("signed");
+            Ok(MetaResponse::File(head.encode()))
+        }
+        MetaFile::Target { .. } if !has_channels => Ok(MetaResponse::NotFound),
+        file => serve(repository)(file),
+    }
+}
+
+#[test]
+fn the_head_is_read_again_when_a_file_of_the_old_one_is_gone() {
+    let started = UtcTime::from_unix(1_800_000_000);
+    let mut repository = TestRepository::new(started);
+    repository.publish("1.0.0", b"one", started);
+    let mut node = IsolatedPeer::new(&repository, started);
+    node.run(3_600, serve_files(&repository, false));
+    assert_eq!(node.version(), 0);
+    assert!(node.requests.len() < 260, "{} requests in an hour", node.requests.len());
+    repository.files.retain(|file, _| !matches!(file, MetaFile::Target { .. }));
+    repository.publish("2.0.0", b"two", started);
+    node.run(65, serve_files(&repository, true));
+    assert_eq!(node.version(), repository.view().timestamp_version());
 }

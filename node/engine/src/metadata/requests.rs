@@ -113,6 +113,17 @@ impl MetadataRequests {
         }
     }
 
+    /// Opens a request for `file` to `peer`, whether or not that peer is available. `None` if the file is wanted already.
+    pub(crate) fn request_now(&mut self, file: MetaFile, peer: &PeerId, now_ms: u64) -> Option<FileRequest> {
+        if self.files.contains_key(&file) {
+            return None;
+        }
+        self.next_id += 1;
+        let in_flight = Some((self.next_id, peer.clone(), now_ms));
+        self.files.insert(file.clone(), PendingFile { in_flight, ..PendingFile::default() });
+        Some(FileRequest { request_id: self.next_id, peer: peer.clone(), file })
+    }
+
     fn may_claim(&self, peer: &PeerId, file: &MetaFile) -> bool {
         let claims = self.files.iter().filter(|(other, want)| is_claimed(other) && want.hints.contains(peer));
         claims.filter(|(other, _)| *other != file).count() < MAX_EVIDENCE

@@ -171,17 +171,37 @@ impl Engine {
                 let text = format!("{}: {reason}; retrying in {} s", seed.url, backoff_ms / 1_000);
                 self.emit(EventKind::WebSeedFailed, None, text);
             }
+            self.reread_head(id, now);
         }
         true
+    }
+
+    /// Requests the head from a web seed that has just failed. A server deletes the files that its newest head does not
+    /// name, so a retry may never succeed. One such request for each backoff is exempt from it.
+    fn reread_head(&mut self, id: &PeerId, now: Now) {
+        if !self.config.is_seed
+            && self.catalog.view().is_some()
+            && let Some(request) = self.requests.request_now(MetaFile::Head, id, now.mono_ms)
+        {
+            self.send_request(request);
+        }
+    }
+
+    /// Ends the backoff of a web seed that has sent a newer head, whose files it may well have.
+    pub(crate) fn end_web_seed_backoff(&mut self, id: &PeerId, now: Now) {
+        if let Some(seed) = self.web_seeds.get_mut(id).filter(|seed| !seed.is_banned) {
+            seed.retry_at_ms = now.mono_ms;
+        }
+        self.reset_backoff(id);
     }
 
     /// Handles a web seed's response to a metadata request. If the web seed lacks a file that this node needs, the
     /// response counts as a failure and starts a backoff. Otherwise the node would request the file in a tight loop.
     pub(crate) fn on_web_seed_response(&mut self, id: &PeerId, file: &MetaFile, response: &MetaResult, now: Now) {
-        if !self.web_seeds.contains_key(id) {
-            return;
-        }
+        let Some(seed) = self.web_seeds.get(id) else { return };
         match response {
+            // The same head again does not bring back the file that caused the backoff.
+            Ok(MetaResponse::File(_)) if *file == MetaFile::Head && !seed.is_available(now.mono_ms) => {}
             // Only verification shows whether a needed head is usable.
             Ok(MetaResponse::File(_)) if *file == MetaFile::Head && self.catalog.needed_files().contains(file) => {}
             Ok(MetaResponse::File(_)) => self.reset_backoff(id),

@@ -11,6 +11,7 @@ use updraft_protocol::transfer::ControlMessage;
 use crate::engine::Engine;
 use crate::io::{Effect, EventKind, MetaResult, Now, StoreEffect, SwarmEffect};
 use crate::metadata::catalog::SenderFault;
+use crate::metadata::requests::FileRequest;
 use crate::metadata::startup_sync::HeadVersions;
 use crate::metadata::{catalog, evidence};
 use crate::peers::PeerSession;
@@ -157,13 +158,18 @@ impl Engine {
                 self.push(Effect::DuplicateSeed { alarm, head: Some(version) });
             }
             self.resign_requested_ms = None;
+            self.drop_outdated_requests();
+            if let Some(peer) = peer {
+                self.end_web_seed_backoff(peer, now);
+            }
         }
         if change.replaced {
             self.catalog_replaced(peer, now);
         }
     }
 
-    fn catalog_replaced(&mut self, peer: Option<&PeerId>, now: Now) {
+    /// Stops requesting the files that only an older head names.
+    fn drop_outdated_requests(&mut self) {
         let needs: BTreeSet<MetaFile> = self.catalog.needed_files().into_iter().collect();
         self.requests.retain(|file| match file {
             MetaFile::Role { .. } | MetaFile::Target { .. } => needs.contains(file),
@@ -174,6 +180,10 @@ impl Engine {
             | MetaFile::Api(_)
             | MetaFile::Push(_) => true,
         });
+    }
+
+    fn catalog_replaced(&mut self, peer: Option<&PeerId>, now: Now) {
+        self.drop_outdated_requests();
         let version = self.catalog.timestamp_version();
         if version > 0 {
             self.emit(EventKind::CatalogUpdated, peer, format!("catalog of head {version} in effect"));
@@ -275,8 +285,12 @@ impl Engine {
         let mut ready = self.peers.ready_by_trust();
         ready.extend(self.available_web_seeds(now).cloned());
         for due in self.requests.due_requests(&ready, now.mono_ms) {
-            let request = MetaRequest { repository: self.config.repository, file: due.file, limit: None };
-            self.push(SwarmEffect::RequestMeta { request_id: due.request_id, peer: due.peer, request });
+            self.send_request(due);
         }
+    }
+
+    pub(crate) fn send_request(&mut self, FileRequest { request_id, peer, file }: FileRequest) {
+        let request = MetaRequest { repository: self.config.repository, file, limit: None };
+        self.push(SwarmEffect::RequestMeta { request_id, peer, request });
     }
 }
