@@ -388,8 +388,9 @@ impl Runtime {
     }
 
     async fn install_step(&mut self, directory: &str, step: InstallJob) {
-        let queue = self.installs.queue(directory);
-        self.submit(queue, step).await;
+        if let Some((queue, job)) = self.installs.route(directory, step) {
+            self.submit(queue, job).await;
+        }
     }
 
     /// Queues the database write of a hold. Later install steps in the hold's directory wait until the hold is on disk.

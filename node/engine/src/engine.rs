@@ -3,7 +3,7 @@
 //! The sibling modules each decide one thing and know nothing of the others. The features that need several of them
 //! are here, by subject: [`network`], [`trust`], [`downloads`], [`rollout`], [`members`] and [`pushes`].
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rand::rngs::SmallRng;
@@ -13,6 +13,7 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::Manifest;
 use updraft_protocol::names::Platform;
 use updraft_protocol::peer::PeerId;
+use updraft_protocol::release::Release;
 use updraft_protocol::ticket::Ticket;
 
 use self::downloads::limits;
@@ -142,7 +143,7 @@ pub struct Engine {
     subscriptions: Vec<Subscription>,
     assigned: AssignmentState,
     /// Artifacts that an operator requested, whether or not they get installed.
-    requested: BTreeSet<Digest>,
+    requested: BTreeMap<Digest, Arc<Release>>,
     rng: SmallRng,
     /// Time of the last tick.
     last_tick: Now,
@@ -282,7 +283,7 @@ impl Engine {
             pushes: PushState::default(),
             subscriptions: Vec::new(),
             assigned: AssignmentState::default(),
-            requested: BTreeSet::new(),
+            requested: BTreeMap::new(),
             last_tick: now,
             ticks: TickSchedule::new(now),
             jumped_ms: now.mono_ms,

@@ -106,17 +106,26 @@ impl InstallDir {
         last: &PatchFile<'_>,
         keep_going: &dyn Fn() -> bool,
     ) -> Result<Option<String>, InstallError> {
-        let (from, to) = (release_dir(&before.first().unwrap_or(last).step.from), &last.step.to);
+        let base = &before.first().unwrap_or(last).step.from.artifact;
+        let to = &last.step.to;
         self.stage_with(transaction, to, &release_dir(to), |staging| {
-            let current = self.current().filter(|name| *name == from).ok_or(io::ErrorKind::NotFound.into());
-            let old = current.and_then(|name| self.files(&name));
-            let old = old.map_err(InstallError::io("use the release in", &self.root))?;
+            let old = self.files_with(base).map_err(InstallError::io("use the release in", &self.root))?;
             let unpacked = self.keeping_stamps(|| {
                 let old = archive::apply_chain(old, before, &self.root.join("staging"), keep_going)?;
                 archive::unpack_patched(&old, last, staging, self.allow_setuid, keep_going)
             });
-            unpacked.map_err(|error| InstallError::Patch { name: from.clone(), error })
+            unpacked.map_err(|error| InstallError::Patch { name: self.current().unwrap_or_default(), error })
         })
+    }
+
+    /// The files of an installed release that has `artifact`, under any version. The current release is preferred.
+    pub(crate) fn files_with(&self, artifact: &Digest) -> io::Result<ReleaseFiles> {
+        let name = self
+            .current()
+            .into_iter()
+            .chain(self.release_names().unwrap_or_default())
+            .find(|name| name.ends_with(&artifact.short()));
+        self.files(&name.ok_or(io::ErrorKind::NotFound)?)
     }
 
     /// The files of the installed release `name`. Reading a file that was changed since the install fails.

@@ -24,13 +24,13 @@ struct FakeSource(Files);
 impl FakeSource {
     fn new(repository: &TestRepository, releases: &[&[u8]]) -> Self {
         let (view, trusted) = (repository.view(), &repository.signed.trusted);
-        let path = |(file, bytes): (&MetaFile, &Vec<u8>)| Some((path_of_file(file, Some(&view))?, bytes.clone()));
+        let path = |(file, bytes): (&MetaFile, &Vec<u8>)| Some((path_of_file(file, view.downloads())?, bytes.clone()));
         let mut files: Files = repository.files.iter().filter_map(path).collect();
         let (timestamp, snapshot) = (trusted.timestamp().expect("signed"), trusted.snapshot().expect("signed"));
         files.insert(TIMESTAMP.to_owned(), timestamp.bytes().to_vec());
         files.insert(format!("metadata/{}.snapshot.json", snapshot.version), snapshot.bytes().to_vec());
         for bytes in releases {
-            let download = view.download(&Digest::of(bytes)).expect("it is listed");
+            let download = view.downloads().find(|file| file.sha256 == Digest::of(bytes)).expect("it is listed");
             files.insert(path_of(&download), bytes.to_vec());
         }
         let encrypted = files.iter().filter(|(path, _)| path.starts_with("targets/releases/"));

@@ -139,6 +139,21 @@ pub fn release(product: &str, version: &str, bytes: &[u8]) -> (Release, Arc<Mani
     (release_of(product, version, &name, ArtifactFormat::File, &manifest, content), manifest)
 }
 
+/// The description of the patch with this `manifest`: a tree's if there is a `level`.
+pub(crate) fn patch_of(from: Digest, to: Digest, manifest: &Manifest, level: Option<u8>) -> Patch {
+    let encoded = manifest.encode();
+    Patch {
+        product: product(),
+        from,
+        to,
+        sha256: *manifest.artifact(),
+        length: manifest.length(),
+        manifest: ManifestRef { sha256: Digest::of(&encoded), length: encoded.len() as u64 },
+        level,
+        temporary_bytes: None,
+    }
+}
+
 /// A channel that has always offered `version` to all machines, and nothing else.
 pub fn offering(version: semver::Version) -> ChannelPolicy {
     ChannelPolicy { offers: vec![Offer::to_all(version, UtcTime::EPOCH)], ..ChannelPolicy::default() }
@@ -150,7 +165,7 @@ pub fn offering_in_stages(version: semver::Version, stages: &str, start: UtcTime
     ChannelPolicy { offers: vec![Offer::new(version, stages, start)], ..ChannelPolicy::default() }
 }
 
-fn manifest_of(bytes: &[u8]) -> Arc<Manifest> {
+pub(crate) fn manifest_of(bytes: &[u8]) -> Arc<Manifest> {
     let mut builder = ManifestBuilder::new();
     builder.update(bytes);
     Arc::new(builder.finish().expect("not empty"))
@@ -255,23 +270,12 @@ impl TestRepository {
         now: UtcTime,
     ) -> Arc<Manifest> {
         let manifest = manifest_of(bytes);
-        let encoded = manifest.encode();
-        let sha256 = Digest::of(&encoded);
-        let patch = Patch {
-            product: product(),
-            from: *from.artifact(),
-            to: *to.artifact(),
-            sha256: *manifest.artifact(),
-            length: manifest.length(),
-            manifest: ManifestRef { sha256, length: encoded.len() as u64 },
-            level,
-            temporary_bytes: None,
-        };
+        let patch = patch_of(*from.artifact(), *to.artifact(), &manifest, level);
         self.change(&RoleName::releases(&product()), now, |role| {
             role.targets.insert(patch.path(), patch.to_target());
         });
         self.sign(now);
-        self.files.insert(MetaFile::Manifest { sha256 }, encoded);
+        self.files.insert(MetaFile::Manifest { sha256: patch.manifest.sha256 }, manifest.encode());
         manifest
     }
 

@@ -235,6 +235,7 @@ impl VirtualNetwork {
         self.nodes[index].stored.apply(&effect);
         match effect {
             StoreEffect::Open { manifest } => self.open(index, &manifest),
+            StoreEffect::Patch { step, .. } => self.rebuild(index, &step.to),
             StoreEffect::Save(saves) => self.save(index, saves),
             StoreEffect::SaveTurn { number, .. } => self.soon(index, Input::TurnSaved(number)),
             StoreEffect::Remove { artifacts } => {

@@ -227,7 +227,7 @@ fn a_release_that_changes_is_refused_and_the_rest_of_the_set_stays_in_effect() {
     let view = machine.view();
     assert_eq!(view.altered, BTreeSet::from([first.path.clone()]));
     assert_eq!(view.releases.iter().map(|r| r.id.version.clone()).collect::<Vec<_>>(), [version("1.0.0")]);
-    assert!(view.release_of(&first.artifact).is_none());
+    assert!(!view.lists_artifact(&first.artifact));
     assert!(!view.altered.is_empty() && view.refused.keys().eq(&view.altered), "{:?}", view.refused);
     assert_eq!(machine.decision().verdict, PlanVerdict::Nothing);
     assert!(machine.engine.subscriptions()[0].state() == updraft_engine::io::InstallState::Idle);

@@ -2,6 +2,7 @@
 
 pub(super) mod bases;
 mod chains;
+mod equal_artifacts;
 
 use std::sync::Arc;
 

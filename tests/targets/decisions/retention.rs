@@ -338,7 +338,7 @@ fn an_artifact_is_removed_at_the_second_scan_that_finds_it_unneeded() {
     node.wait_for_next_scan();
     assert_eq!(node.unneeded().len(), 3);
     assert!(node.engine.has_artifact(&published.artifact("1.0.0")));
-    let release = node.engine.catalog().expect("a set").release_of(&published.artifact("1.0.0")).cloned();
+    let release = node.engine.catalog().expect("a set").releases_with(published.artifact("1.0.0")).next().cloned();
     node.input(Input::Operator(OperatorCommand::Fetch(release.expect("listed"))));
     assert_eq!(published.versions(&node.removed()), ["1.1.0", "1.2.0"]);
 }
@@ -349,7 +349,7 @@ fn a_requested_artifact_stays_a_week_across_restarts() {
     let role = || RetentionRole::Installs { current: "1.4.0", previous: Some("1.3.0") };
     let mut node = published.node(role(), MetadataMemory::default(), &[]);
     let artifact = published.artifact("1.0.0");
-    let release = node.engine.catalog().expect("a set").release_of(&artifact).cloned().expect("listed");
+    let release = node.engine.catalog().expect("a set").releases_with(artifact).next().cloned().expect("listed");
     let effects = node.engine.handle(Input::Operator(OperatorCommand::Fetch(release)), node.now);
     let pins: Vec<(Digest, UtcTime)> = effects
         .iter()

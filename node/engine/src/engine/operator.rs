@@ -1,11 +1,12 @@
 //! Handles the commands of an operator.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use rand::RngExt as _;
 use semver::Version;
-use updraft_protocol::digest::Digest;
 use updraft_protocol::names::{Channel, Product};
+use updraft_protocol::release::Release;
 
 use super::Engine;
 use crate::install::plan::InstallRequest;
@@ -16,7 +17,7 @@ impl Engine {
     /// Executes an operator's command, or returns the reason for refusing it.
     pub(super) fn handle_command(&mut self, command: OperatorCommand, now: Now) -> Result<(), CommandRefusal> {
         match command {
-            OperatorCommand::Fetch(release) => self.request_artifact(&release.artifact, now),
+            OperatorCommand::Fetch(release) => self.request_artifact(release, now),
             OperatorCommand::Install { product, version, skip_rollout, request_id } => {
                 self.poll_web_seeds_now(now);
                 let request = InstallRequest { version, is_immediate: skip_rollout };
@@ -78,11 +79,11 @@ impl Engine {
         Ok(())
     }
 
-    fn request_artifact(&mut self, artifact: &Digest, now: Now) {
-        if self.fetch.is_complete(artifact) {
-            self.pin(artifact, now);
+    fn request_artifact(&mut self, release: Arc<Release>, now: Now) {
+        if self.fetch.is_complete(&release.artifact) {
+            self.pin(&release.artifact, now);
         } else {
-            self.requested.insert(*artifact);
+            self.requested.insert(release.artifact, release);
         }
     }
 

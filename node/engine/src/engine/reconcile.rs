@@ -80,8 +80,8 @@ impl Engine {
         let installing = self.subscriptions.iter().filter_map(|subscription| subscription.wanted().cloned());
         let for_install: Vec<Arc<Release>> = installing.chain(prefetch).collect();
         let mut in_full: Vec<Arc<Release>> =
-            self.requested.iter().filter_map(|artifact| view.release_of(artifact).cloned()).collect();
-        in_full.extend(self.to_repair(&view));
+            self.requested.keys().filter_map(|artifact| self.release_for(artifact).cloned()).collect();
+        in_full.extend(self.to_repair());
         in_full.extend(self.to_reconstruct(&view));
         in_full.extend(self.missing_to_fetch(now));
         in_full.extend(self.for_last_stage(&view, now));

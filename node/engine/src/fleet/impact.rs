@@ -146,7 +146,11 @@ impl PolicyChange<'_> {
     /// Whether an active offer has a build for a machine. True if its platform is unknown.
     fn has_build(&self, node: &NodeRecord, record: &ProductRecord) -> bool {
         let (product, channel) = self.followed;
-        let reported = || Some(&self.view.release_of(&record.last.as_ref()?.artifact)?.id.platform);
+        let reported = || {
+            let last = record.last.as_ref()?;
+            let mut builds = self.view.releases_with(last.artifact).map(|build| &build.id);
+            builds.find(|id| id.product == *product && id.version == last.version).map(|id| &id.platform)
+        };
         let own = node.status.platform.as_ref().filter(|_| !record.is_for_devices);
         let Some(platform) = own.or_else(reported) else { return true };
         let offers = self.after.offers.iter().filter(|offer| self.after.is_active(offer));

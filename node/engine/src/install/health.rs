@@ -2,13 +2,16 @@
 //!
 //! A release that was started has some time to become healthy. It becomes unhealthy when that time is over, when several
 //! checks in a row fail, or when it crashes. Only time in which the node was watching counts: not sleep, not a stopped
-//! node, not a changed clock.
+//! node, not a changed clock, not a check that is overdue.
+//!
+//! Only the installer knows when a check has begun, so only the installer times it out. A check without a response has
+//! no result.
 
 use crate::io::{CheckRequest, CheckResult, HealthPolicy};
 
 /// Most milliseconds that count between two calls. If more passed, the node was not watching.
 const MAX_STEP_MS: u64 = 5_000;
-/// Milliseconds after its timeout at which a check or a step without a response counts as failed.
+/// Milliseconds after its timeout at which a check or a step without a response is overdue.
 pub(super) const WATCHDOG_MS: u64 = 15_000;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -101,12 +104,13 @@ impl HealthTracker {
     pub(super) fn advance(&mut self, now_ms: u64) -> u64 {
         let step_ms = now_ms.saturating_sub(self.seen_ms).min(MAX_STEP_MS);
         self.seen_ms = self.seen_ms.max(now_ms);
-        self.startup_ms = self.startup_ms.saturating_sub(step_ms);
-        if let Some((request, at_ms)) = self.last_request
+        if self.is_pending
+            && let Some((_, at_ms)) = self.last_request
             && now_ms.saturating_sub(at_ms) >= self.policy.timeout_ms.saturating_add(WATCHDOG_MS)
         {
-            self.record(request.number, CheckResult::failed("the health check did not end"));
+            return 0;
         }
+        self.startup_ms = self.startup_ms.saturating_sub(step_ms);
         if self.status == HealthStatus::Starting && self.startup_ms == 0 && !self.is_pending && self.failures > 0 {
             let seconds = self.policy.start_timeout_ms.div_ceil(1_000);
             let reason = format!("it was not healthy within {seconds} s: {}", self.failure_reason());

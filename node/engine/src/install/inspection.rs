@@ -4,7 +4,7 @@
 //! else as it is. A deliberate change is no damage.
 
 use super::{ProgramState, Subscription};
-use crate::io::{EventKind, InstallEffect, ProgramFault, TreeDamage, TreeInspection};
+use crate::io::{EventKind, InstallEffect, ProgramFault, StartMethod, TreeDamage, TreeInspection};
 
 /// Minimum interval between two inspections.
 const INSPECTION_INTERVAL_MS: u64 = 5_000;
@@ -28,13 +28,19 @@ impl Subscription {
     /// Has the installed tree inspected, if that is due.
     pub(crate) fn inspect(&mut self, now_ms: u64) {
         let Some(installed) = self.installed.as_ref().filter(|_| self.spec.directory.is_some()) else { return };
-        let is_repairing = self.target_artifact() == Some(installed.artifact);
-        if self.inspection.is_running || now_ms < self.inspection.due_ms || self.is_busy() || is_repairing {
+        if self.inspection.is_running || now_ms < self.inspection.due_ms || self.is_busy() || self.is_repairing() {
             return;
         }
         let (release_dir, settings) = (installed.release_dir.clone(), Box::new(self.settings.clone()));
         self.inspection.is_running = true;
         self.install(InstallEffect::Inspect { release_dir, settings });
+    }
+
+    /// Whether the first inspection still looks for a program that a command has left running. On Windows, it would
+    /// take a health check with the same executable for that program.
+    pub(super) fn is_looking_for_program(&self) -> bool {
+        let is_command = matches!(self.settings.starter(), Some(StartMethod::Command(_)));
+        is_command && self.program == ProgramState::Unchecked && self.inspection.is_running
     }
 
     pub(super) fn inspected(&mut self, release_dir: &str, found: TreeInspection, now_ms: u64) {

@@ -5,7 +5,7 @@
 
 use updraft_protocol::outcome::{HealthFault, InstallOutcome, InstallReport, InstallResult, truncate_message};
 
-use super::health::{HealthStatus, HealthTracker, WATCHDOG_MS};
+use super::health::{HealthStatus, HealthTracker};
 use super::{ProgramState, Subscription};
 use crate::io::{
     CheckResult, EventKind, HookContext, InstallEffect, InstalledRelease, ReleaseStep, StartMethod, StepFailure,
@@ -18,8 +18,8 @@ pub(super) struct HealthMonitor {
     transaction: String,
     release: InstalledRelease,
     health: HealthTracker,
-    /// Time at which the step `after-healthy` was requested, while it runs.
-    step_since_ms: Option<u64>,
+    /// Whether the step `after-healthy` was requested, and has not ended.
+    is_step_pending: bool,
 }
 
 impl Subscription {
@@ -59,8 +59,8 @@ impl Subscription {
             health.status = HealthStatus::Unhealthy(fault.reason.clone());
         }
         let transaction = format!("monitor-{}-{now_ms}", release.release_dir);
-        self.monitor = Some(HealthMonitor { transaction, release, health, step_since_ms: None });
-        self.apply_health(now_ms);
+        self.monitor = Some(HealthMonitor { transaction, release, health, is_step_pending: false });
+        self.apply_health();
     }
 
     /// Requests the check that is due.
@@ -73,15 +73,13 @@ impl Subscription {
             self.monitor = None;
             self.begin_monitor(None, false, now_ms);
         }
-        let step_timeout_ms = self.settings.steps.as_ref().map_or(0, |steps| steps.timeout_ms) + WATCHDOG_MS;
-        let Some(HealthMonitor { transaction, release, health, step_since_ms }) = &mut self.monitor else { return };
+        if self.is_looking_for_program() {
+            return;
+        }
+        let Some(HealthMonitor { transaction, release, health, is_step_pending }) = &mut self.monitor else { return };
         let before = health.status.clone();
         health.advance(now_ms);
-        if let Some(since_ms) = *step_since_ms {
-            if now_ms.saturating_sub(since_ms) >= step_timeout_ms {
-                let transaction = transaction.clone();
-                self.after_healthy_ended(&transaction, Err(StepFailure::timed_out()), String::new());
-            }
+        if *is_step_pending {
             return;
         }
         let is_settled = match health.status {
@@ -97,7 +95,7 @@ impl Subscription {
             self.install(InstallEffect::Check { transaction, request, settings, context, is_first: false });
         }
         if has_changed {
-            self.apply_health(now_ms);
+            self.apply_health();
         }
     }
 
@@ -105,15 +103,15 @@ impl Subscription {
         self.monitor.as_mut().filter(|monitor| monitor.transaction == transaction)
     }
 
-    pub(super) fn monitor_checked(&mut self, transaction: &str, number: u32, result: CheckResult, now_ms: u64) {
+    pub(super) fn monitor_checked(&mut self, transaction: &str, number: u32, result: CheckResult) {
         if self.monitor_of(transaction).is_some_and(|monitor| monitor.health.record(number, result)) {
-            self.apply_health(now_ms);
+            self.apply_health();
         }
     }
 
     /// Acts on the monitor's verdict.
-    fn apply_health(&mut self, now_ms: u64) {
-        let Some(HealthMonitor { transaction, release, health, step_since_ms }) = &mut self.monitor else { return };
+    fn apply_health(&mut self) {
+        let Some(HealthMonitor { transaction, release, health, is_step_pending }) = &mut self.monitor else { return };
         match health.status.clone() {
             HealthStatus::Starting => {}
             HealthStatus::Unhealthy(reason) => {
@@ -121,7 +119,7 @@ impl Subscription {
                 self.set_unhealthy(&reason, output);
             }
             HealthStatus::Healthy if self.is_out_of_service && self.settings.steps.is_some() => {
-                *step_since_ms = Some(now_ms);
+                *is_step_pending = true;
                 let (transaction, release) = (transaction.clone(), release.clone());
                 let context = HookContext::of(&self.spec.product, &release, self.previous.as_ref());
                 self.run_step(transaction, ReleaseStep::AfterHealthy, &release, context);
@@ -131,7 +129,7 @@ impl Subscription {
     }
 
     pub(super) fn after_healthy_ended(&mut self, transaction: &str, result: Result<(), StepFailure>, output: String) {
-        if self.monitor_of(transaction).and_then(|monitor| monitor.step_since_ms.take()).is_none() {
+        if !self.monitor_of(transaction).is_some_and(|monitor| std::mem::take(&mut monitor.is_step_pending)) {
             return;
         }
         match result {

@@ -276,8 +276,11 @@ impl<'a> Planner<'a> {
     fn choose_repair(&self) -> Option<(InstallCause, PlanAction)> {
         let installed = self.input.damage.and(self.input.rollback_target)?;
         let mut releases = self.view?.releases_of(self.input.product).iter();
-        let target =
-            releases.find(|release| release.artifact == installed.artifact && release.id.version == installed.version);
+        let target = releases.find(|release| {
+            release.artifact == installed.artifact
+                && release.id.version == installed.version
+                && release.id.platform.runs_on(self.input.platform)
+        });
         let repair = Candidate::new(InstallCause::Repair, Some(&target?.id.version));
         self.evaluate(&Candidate { target, next: target, ..repair }).action
     }

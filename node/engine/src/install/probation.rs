@@ -229,20 +229,16 @@ mod tests {
     }
 
     #[test]
-    fn a_check_that_is_never_answered_counts_as_failed() {
-        let mut probation = probation(None, 0);
-        let mut asked = 0;
-        for now_ms in (0..400_000).step_by(100) {
-            match probation.poll(false, now_ms) {
-                ProbationStatus::Wait => {}
-                ProbationStatus::Check(_) => asked += 1,
-                end => {
-                    assert!(matches!(end, ProbationStatus::Failed(_)), "{end:?}");
-                    assert!(asked > 0);
-                    return;
-                }
-            }
+    fn a_check_that_has_not_run_has_no_result_and_uses_up_no_probation() {
+        let mut probation = Probation::new(HealthPolicy { probation_ms: 60_000, ..health() }, None, true, 0);
+        probation.poll(false, 0);
+        probation.record(1, well());
+        assert!(matches!(probation.poll(false, 1_000), ProbationStatus::Check(_)));
+        for now_ms in (1_000..400_000).step_by(100) {
+            assert_eq!(probation.poll(false, now_ms), ProbationStatus::Wait);
         }
-        panic!("it never ends");
+        assert!(probation.remaining_ms() > 40_000);
+        probation.record(2, well());
+        assert_eq!(run(probation, 400_000, |_| well()).1, ProbationStatus::Passed);
     }
 }

@@ -199,7 +199,8 @@ impl Subscription {
         let (product, attempt) = (&self.spec.product, self.attempt.as_mut().map(|attempt| &mut attempt.to));
         let trees = attempt.into_iter().chain(&mut self.installed).chain(&mut self.previous).chain(&mut self.unproven);
         for tree in trees.filter(|tree| tree.artifact == Digest::ZERO) {
-            let listed = view.releases_of(product).iter().find(|release| release_dir(release) == tree.release_dir);
+            let mut builds = view.releases_of(product).iter().filter(|build| build.id.platform.runs_on(platform));
+            let listed = builds.find(|build| release_dir(build) == tree.release_dir);
             tree.artifact = listed.map_or(Digest::ZERO, |release| release.artifact);
             self.min_version =
                 self.min_version.take().max(listed.and_then(|release| release.irreversible_since.clone()));

@@ -88,8 +88,10 @@ pub(crate) fn needed(view: &CatalogView, scope: &RetentionScope<'_>) -> BTreeMap
     for subscription in scope.subscriptions {
         subscription.installed.iter().for_each(|installed| need(installed.artifact, Need::Installed));
         // A rollback needs only the unpacked tree, and with images the disk holds enough copies already.
-        let has_images = |artifact| view.release_of(artifact).is_some_and(|release| release.id.platform.is_compose());
-        let previous = subscription.previous.iter().filter(|previous| !has_images(&previous.artifact));
+        let has_images = |tree| {
+            subscription.listed(tree, view, scope.platform).is_some_and(|release| release.id.platform.is_compose())
+        };
+        let previous = subscription.previous.iter().filter(|previous| !has_images(previous));
         previous.for_each(|previous| need(previous.artifact, Need::Previous));
         subscription.target_artifact().into_iter().for_each(|artifact| need(artifact, Need::Installing));
         let offered = subscription.plan.iter().flat_map(|plan| &plan.offered);
@@ -126,8 +128,11 @@ pub(crate) fn needed(view: &CatalogView, scope: &RetentionScope<'_>) -> BTreeMap
         }
     }
     // A release that came as a patch may have no artifact here. A repair makes it from an older one, without a network.
-    for installed in scope.subscriptions.iter().filter_map(Subscription::installed_artifact) {
-        let Some(release) = view.release_of(installed).filter(|_| !(scope.is_whole)(installed)) else { continue };
+    for subscription in scope.subscriptions {
+        let installed = subscription.installed.as_ref().filter(|tree| !(scope.is_whole)(&tree.artifact));
+        let Some(release) = installed.and_then(|tree| subscription.listed(tree, view, scope.platform)) else {
+            continue;
+        };
         let stored = |patch: &Patch| (scope.is_whole)(&patch.sha256).then_some(patch.length);
         if let Some((_, last)) = cheapest_chain(release, view, &stored, scope.is_whole) {
             for file in last.chain().map(|step| step.patch.sha256).chain([last.base().artifact]) {

@@ -1,6 +1,10 @@
 //! The steps of an attempt: unpack, switch, start, check.
 
+use std::sync::Arc;
+
 use updraft_protocol::digest::Digest;
+use updraft_protocol::names::Platform;
+use updraft_protocol::release::Release;
 
 use super::attempt::{AttemptState, InstallAttempt};
 use super::health::WATCHDOG_MS;
@@ -9,9 +13,10 @@ use super::plan::InstallCause;
 use super::probation::{Probation, ProbationStatus};
 use super::{ProgramState, Subscription, rollback};
 use crate::io::{
-    CheckResult, EventKind, FailureCause, HookContext, InstallEffect, InstallResponse, PatchStep, ReleaseStep,
-    StartMethod, StepFailure,
+    CheckResult, EventKind, FailureCause, HookContext, InstallEffect, InstallResponse, InstalledRelease, PatchStep,
+    ReleaseStep, StartMethod, StepFailure,
 };
+use crate::metadata::catalog::CatalogView;
 
 /// The way in which the release of a probation has come to run.
 #[derive(Debug, Clone, Copy)]
@@ -47,7 +52,7 @@ impl Subscription {
                 self.checked(&transaction, number, result, now_ms);
             }
             InstallResponse::Checked { transaction, number, result } => {
-                self.monitor_checked(&transaction, number, result, now_ms);
+                self.monitor_checked(&transaction, number, result);
             }
             InstallResponse::Inspected { release_dir, found } => self.inspected(&release_dir, found, now_ms),
             InstallResponse::Stopped { result } => self.program_stopped(result, now_ms),
@@ -91,9 +96,30 @@ impl Subscription {
     /// The artifact of the installed tree, unless that tree has proved useless for making `artifact`: a patch failed on
     /// it, or it is the tree that needs a repair.
     pub(crate) fn usable_tree(&self, artifact: &Digest) -> Option<&Digest> {
-        let is_useless =
-            |tree: &&Digest| self.patch_error(artifact).is_some() || *tree == artifact && self.is_fetching(artifact);
-        self.installed_artifact().filter(|tree| !is_useless(tree))
+        if self.patch_error(artifact).is_some() || self.is_repairing() && self.is_fetching(artifact) {
+            return None;
+        }
+        self.installed_artifact()
+    }
+
+    /// Whether the current attempt installs the release that is installed.
+    pub(super) fn is_repairing(&self) -> bool {
+        self.attempt.as_ref().zip(self.installed.as_ref()).is_some_and(|(attempt, installed)| {
+            attempt.to.version == installed.version && attempt.to.artifact == installed.artifact
+        })
+    }
+
+    /// The listed release that has the files of `tree`, on a machine of `platform`. That is the tree's own release,
+    /// unless it was retired.
+    pub(crate) fn listed<'a>(
+        &self,
+        tree: &InstalledRelease,
+        view: &'a CatalogView,
+        platform: &Platform,
+    ) -> Option<&'a Arc<Release>> {
+        let builds = view.releases_of(&self.spec.product).iter().filter(|build| build.artifact == tree.artifact);
+        let builds = builds.filter(|build| build.id.platform.runs_on(self.spec.platform(platform)));
+        builds.max_by_key(|build| build.id.version == tree.version)
     }
 
     /// Has the release unpacked, or made from the installed one and a patch. A mirror only keeps it.
@@ -102,6 +128,8 @@ impl Subscription {
         let (transaction, release_dir) = (attempt.transaction.clone(), attempt.to.release_dir.clone());
         self.enter(AttemptState::Unpacking { release: release.clone(), is_patched: patch.is_some() });
         let settings = Box::new(self.settings.clone());
+        // Subscriptions share the download of an artifact. Each names and verifies the tree by its own release.
+        let patch = patch.map(|step| PatchStep { to: release.clone(), ..step });
         self.install(InstallEffect::Stage { transaction, release, patch, release_dir, settings });
     }
 

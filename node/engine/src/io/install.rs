@@ -291,7 +291,7 @@ pub struct StepFailure {
 
 impl StepFailure {
     /// The failure of an activation or a release step whose response has not come.
-    pub(crate) fn timed_out() -> Self {
+    pub fn timed_out() -> Self {
         Self { reason: "it did not end".to_owned(), cause: FailureCause::Release }
     }
 

@@ -90,26 +90,29 @@ pub fn needed_patches<'a>(
     patches: impl Iterator<Item = &'a Patch>,
 ) -> BTreeSet<(Digest, Digest)> {
     let releases = || view.releases_of(&new.id.product).iter().map(AsRef::as_ref).chain([new]);
-    let by_artifact: BTreeMap<Digest, &Release> = releases().map(|release| (release.artifact, release)).collect();
+    let releases_with = |artifact: Digest| releases().filter(move |release| release.artifact == artifact);
     let is_recent = |release: &Release| {
         let newer = releases()
             .filter(|other| other.id.platform == release.id.platform && other.id.version > release.id.version);
         newer.count() < CHAINED_RELEASES
     };
     let (mut needed, mut newest_bases) = (BTreeSet::new(), BTreeMap::<_, &Release>::new());
-    for patch in patches {
-        let Some((&from, &to)) = by_artifact.get(&patch.from).zip(by_artifact.get(&patch.to)) else { continue };
+    // A patch serves every pair of releases that have its two artifacts.
+    let pairs = patches.flat_map(|patch| {
+        releases_with(patch.from).flat_map(move |from| releases_with(patch.to).map(move |to| (patch, from, to)))
+    });
+    for (patch, from, to) in pairs {
         let is_reverse = to.id.version < from.id.version;
         if versions.contains(&to.id.version) || is_reverse && is_recent(from) {
             needed.insert((patch.from, patch.to));
         }
         for chain in chains_of(to).filter(|chain| !is_reverse && is_in(from, *chain) && is_recent(to)) {
-            let base = newest_bases.entry((patch.to, chain)).or_insert(from);
+            let base = newest_bases.entry((patch.to, &to.path, chain)).or_insert(from);
             if base.id.version < from.id.version {
                 *base = from;
             }
         }
     }
-    needed.extend(newest_bases.into_iter().map(|((to, _), from)| (from.artifact, to)));
+    needed.extend(newest_bases.into_iter().map(|((to, ..), from)| (from.artifact, to)));
     needed
 }

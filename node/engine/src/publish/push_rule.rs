@@ -13,13 +13,13 @@ use updraft_protocol::members::TicketClaims;
 use updraft_protocol::names::{Channel, Platform, Product, ReleaseId, explain_order};
 use updraft_protocol::patch::Patch;
 use updraft_protocol::push::PushRequest;
-use updraft_protocol::release::{Release, is_same_release};
+use updraft_protocol::release::{ArtifactFormat, Release, is_same_release};
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::tuf::{RoleName, TargetInfo, Targets, TufError, Verified};
 
 use super::policy::approval;
 use super::retire;
-use crate::metadata::catalog::CatalogView;
+use crate::metadata::catalog::{CatalogView, DownloadTarget};
 
 /// Bytes by which a role may grow with one release. Bounds what an unauthenticated peer can make a seed parse.
 const MAX_GROWTH_BYTES: u64 = 64 * 1024;
@@ -52,6 +52,9 @@ pub enum RuleError {
     Uncovers(String),
     #[error("channel '{channel}' is at {current}; {wanted} would move it back{}", explain_order(wanted, current))]
     MovesBack { channel: Channel, current: Version, wanted: Version },
+    /// The push gives a listed file another length, manifest or content.
+    #[error("{path} is the same file as {listed}, but describes it differently; retire that release, or change a file")]
+    Conflicts { path: String, listed: String },
     /// The file is not the one that the push describes.
     #[error("the file that came is not the one that was pushed")]
     OtherFile,
@@ -305,9 +308,31 @@ pub fn validate(push: &PushRequest, data: &[u8], view: &CatalogView, now: UtcTim
         let (channel, permitted) = (&announced.channel, permitted.join(", "));
         return Err(format!("the release is not signed for channel '{channel}', only for: {permitted}").into());
     }
+    check_descriptions(&release, &patches, view)?;
     approval::check_build(view, &release)?;
     check_retired(&retired, &push.role, view, Some((&release, &announced.channel)))?;
     Ok(ValidatedPush { file, release: Some(Arc::new(release)), patches, retired })
+}
+
+/// Checks that a push describes a listed file as the list does. Nodes store a file once, by its digest, and those of
+/// 0.2.0 verify a patched tree against any release with that digest.
+fn check_descriptions(release: &Release, patches: &[Arc<Patch>], view: &CatalogView) -> Result<(), RuleError> {
+    let conflict = |path: &str, listed: &str| RuleError::Conflicts { path: path.to_owned(), listed: listed.to_owned() };
+    for new in patches.iter().map(|patch| DownloadTarget::from(&**patch)).chain([release.into()]) {
+        let mut same_file = view.downloads().filter(|listed| listed.sha256 == new.sha256);
+        if let Some(listed) = same_file.find(|listed| listed.length != new.length || listed.manifest != new.manifest) {
+            return Err(conflict(&new.path, &listed.path));
+        }
+    }
+    // A single file is its own content, even if it is also the archive of another release.
+    let content = &release.content;
+    if release.format == ArtifactFormat::File && content.sha256 == release.artifact && content.files_sha256.is_none() {
+        return Ok(());
+    }
+    match view.releases_with(release.artifact).find(|listed| listed.content != *content) {
+        Some(listed) => Err(conflict(&release.path, &listed.path)),
+        None => Ok(()),
+    }
 }
 
 /// Checks that a push stays within the products that the publisher's ticket permits. A release of another product is

@@ -99,7 +99,10 @@ pub fn sign(
     };
     if let Some(new) = new {
         next.targets.insert(new.release.path.clone(), new.release.to_target());
-        next.targets.extend(new.patches.iter().map(|made| (made.patch.path(), made.patch.to_target())));
+        for made in new.patches {
+            // An earlier release with the same artifact may have this patch, and a listed file never changes.
+            next.targets.entry(made.patch.path()).or_insert_with(|| made.patch.to_target());
+        }
         let needed = retained_patches(&new, view, now);
         next.targets.retain(|path, _| Patch::parse_path(path).is_none_or(|(_, from, to)| needed.contains(&(from, to))));
     }

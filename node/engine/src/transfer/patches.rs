@@ -70,7 +70,7 @@ impl PatchPlanner {
     /// that the node's `entitlement` covers.
     pub(crate) fn choose(
         &mut self,
-        release: &Release,
+        release: &Arc<Release>,
         installed: Option<&Digest>,
         entitlement: &Entitlement,
         view: &CatalogView,
@@ -84,10 +84,14 @@ impl PatchPlanner {
             fetch.is_complete(&step.base().artifact)
                 || installed.is_some_and(|tree| *tree == release.artifact || step.applies_to_tree(tree))
         };
-        match self.chosen.get(&release.artifact) {
+        match self.chosen.get_mut(&release.artifact) {
             Some((step, PatchState::Fetching { .. } | PatchState::Downloaded)) if !has_base(step) => {}
             Some((_, PatchState::Deferred { .. })) | None => {}
-            Some(_) => return self.active(&release.artifact),
+            Some((step, _)) => {
+                // The chain may have been chosen for another release with this artifact.
+                step.to = release.clone();
+                return self.active(&release.artifact);
+            }
         }
         self.chosen.remove(&release.artifact);
         let Some(last) = self.cheapest(release, installed, entitlement, view, fetch) else {
@@ -122,7 +126,7 @@ impl PatchPlanner {
         }
         let fits = |patch: &&Arc<Patch>| patch.to == release.artifact && is_stored(&patch.from);
         let Some(patch) = patches.iter().filter(fits).min_by_key(|patch| patch.length) else { return };
-        let Some(from) = view.release_of(&patch.from) else { return };
+        let Some(from) = view.patch_partner(&patch.from, &release.id) else { return };
         let step = PatchStep { patch: patch.clone(), from: from.clone(), to: release.clone(), before: None };
         self.chosen.insert(release.artifact, (step, PatchState::Fetching { received: 0, since_ms: now_ms }));
     }
@@ -135,7 +139,7 @@ impl PatchPlanner {
     /// Finds the best chain to `release`, and returns its last patch. `None` if fetching the full artifact is cheapest.
     fn cheapest(
         &self,
-        release: &Release,
+        release: &Arc<Release>,
         installed: Option<&Digest>,
         entitlement: &Entitlement,
         view: &CatalogView,
@@ -286,7 +290,7 @@ impl PatchPlanner {
 ///
 /// This is Dijkstra's algorithm, from `release` backwards.
 pub(crate) fn cheapest_chain(
-    release: &Release,
+    release: &Arc<Release>,
     view: &CatalogView,
     cost: &dyn Fn(&Patch) -> Option<u64>,
     is_base: &dyn Fn(&Digest) -> bool,
@@ -316,8 +320,9 @@ pub(crate) fn cheapest_chain(
     }
     let mut last = None;
     while let Some(&patch) = onward.get(&reached) {
-        let (from, to) = (view.release_of(&patch.from)?.clone(), view.release_of(&patch.to)?.clone());
-        last = Some(PatchStep { patch: patch.clone(), from, to, before: last.map(Arc::new) });
+        let from = view.patch_partner(&patch.from, &release.id)?.clone();
+        let to = if patch.to == release.artifact { release } else { view.patch_partner(&patch.to, &release.id)? };
+        last = Some(PatchStep { patch: patch.clone(), from, to: to.clone(), before: last.map(Arc::new) });
         reached = patch.to;
     }
     Some((bytes, last?))

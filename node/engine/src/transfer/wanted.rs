@@ -57,6 +57,10 @@ impl WantedArtifacts {
         self.map.get(artifact)
     }
 
+    pub(crate) fn downloads(&self) -> impl Iterator<Item = &DownloadTarget> {
+        self.map.values().map(|entry| &entry.download)
+    }
+
     pub(crate) fn set_stage(&mut self, artifact: &Digest, stage: DownloadStage) {
         if let Some(entry) = self.map.get_mut(artifact) {
             entry.stage = stage;
@@ -113,6 +117,8 @@ impl WantedArtifacts {
             .map
             .entry(download.sha256)
             .or_insert_with(|| WantedArtifact { download: download.clone(), stage: DownloadStage::NeedManifest });
+        // The file may now be wanted for another release, and web seeds may have lost the path of the first.
+        entry.download.path.clone_from(&download.path);
         if held {
             entry.stage = DownloadStage::Complete;
             return DownloadAction::Nothing;

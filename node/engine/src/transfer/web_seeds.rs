@@ -4,7 +4,7 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::meta::MetaFile;
 use updraft_protocol::peer::PeerId;
 
-use crate::metadata::catalog::{CatalogView, DownloadTarget};
+use crate::metadata::catalog::DownloadTarget;
 
 /// Returns the pseudo peer id that stands for the web seed at `url` in the piece scheduler. No real node can have such
 /// an id.
@@ -39,15 +39,15 @@ pub fn encrypted_path(path: &str) -> String {
     path.replacen("targets/", "sealed/", 1)
 }
 
-/// Path of a metadata file on a web seed; `None` for kinds of file that web seeds do not have. `view` is the current
-/// metadata, needed to find a manifest, which is stored beside its artifact.
-pub fn path_of_file(file: &MetaFile, view: Option<&CatalogView>) -> Option<String> {
+/// Path of a metadata file on a web seed; `None` for kinds of file that web seeds do not have. A manifest is stored
+/// beside its artifact, which must be among the `downloads`.
+pub fn path_of_file(file: &MetaFile, mut downloads: impl Iterator<Item = DownloadTarget>) -> Option<String> {
     match file {
         MetaFile::Root { version } => Some(format!("metadata/{version}.root.json")),
         MetaFile::Role { name, version } => Some(format!("metadata/{version}.{name}.json")),
         MetaFile::Target { path, sha256 } => Some(target_path(path, sha256)),
         MetaFile::Manifest { sha256 } => {
-            let download = view?.downloads().find(|download| download.manifest.sha256 == *sha256)?;
+            let download = downloads.find(|download| download.manifest.sha256 == *sha256)?;
             Some(manifest_path_of(&download))
         }
         MetaFile::Head | MetaFile::Evidence { .. } | MetaFile::Api(_) | MetaFile::Push(_) => None,

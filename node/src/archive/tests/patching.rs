@@ -363,3 +363,10 @@ fn a_patch_to_another_release_changes_nothing() {
     update.step.from = Arc::new(from);
     update.apply().expect_err("it is not installed");
 }
+
+#[test]
+fn a_patch_applies_to_the_installed_files_under_any_version() {
+    let mut update = PatchFixture::new();
+    Arc::make_mut(&mut update.step.from).id.version = "1.0.0-rc.1".parse().expect("a version");
+    update.apply().expect("the installed release has that artifact");
+}

@@ -90,7 +90,9 @@ impl Runtime {
                 let directory = config.assigned_subscription(product, &Channel::stable()).ok()?.directory?;
                 let is_known = known.iter().any(|(other, installed)| *other == directory || installed == product);
                 let tree = InstallDir::new(&directory).current().filter(|_| !is_known)?;
-                let release = view.releases_of(product).iter().find(|release| release_dir(release) == tree)?;
+                let mut builds =
+                    view.releases_of(product).iter().filter(|build| build.id.platform.runs_on(&config.platform));
+                let release = builds.find(|build| release_dir(build) == tree)?;
                 Some((product.clone(), release.channels.first()?.clone()))
             };
             view.products().into_iter().filter(|product| product.as_str() != ITSELF).filter_map(find).collect()

@@ -1,10 +1,10 @@
-//! Install directories. Each has its own thread, which runs its steps in order. So health checks and activation of one
-//! product never wait for the unpacking of another.
+//! Install directories. Each has its own thread, which runs its steps in order. So the activation of one product never
+//! waits for the unpacking of another. Health checks change nothing, and bypass that thread.
 //!
 //! The order makes the journal a write-ahead log: a step's line is on disk before the step begins. A line that cannot
 //! be written is kept and retried, and no step runs until it is written.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use updraft_protocol::node_status::{Label, Labels};
 use updraft_protocol::release::Release;
 
+use self::commands::CommandRunner;
 use super::disk_state;
 use super::journal::{self, PersistResult};
 use crate::archive::ArchiveError;
@@ -83,6 +84,7 @@ pub(crate) struct InstallWorkers {
 #[derive(Debug)]
 struct WorkerHandle {
     steps: mpsc::Sender<InstallJob>,
+    commands: CommandRunner,
     /// The error that currently prevents journal lines from being written, if any.
     write_error: WriteError,
     /// The id of the most recently abandoned install transaction, if any.
@@ -114,36 +116,48 @@ impl InstallWorkers {
         Self { storage, done, keep_releases, install_dirs, stop, replaced, unpacking, workers: BTreeMap::new() }
     }
 
-    /// The job queue of `directory`. Starts its thread on first use.
-    pub(crate) fn queue(&mut self, directory: &str) -> mpsc::Sender<InstallJob> {
-        if let Some(handle) = self.workers.get(directory) {
-            return handle.steps.clone();
+    /// Starts `job` if it is a health check, which must not wait behind disk work. Returns any other job, with the queue
+    /// to send it to.
+    pub(crate) fn route(&mut self, directory: &str, job: InstallJob) -> Option<(mpsc::Sender<InstallJob>, InstallJob)> {
+        if !self.workers.contains_key(directory) {
+            self.workers.insert(directory.to_owned(), self.start_worker(directory));
         }
+        let worker = &self.workers[directory];
+        if let InstallJob::Install(InstallEffect::Check { transaction, request, settings, context, is_first }) = job {
+            worker.commands.check(transaction, request, settings, context, is_first);
+            return None;
+        }
+        Some((worker.steps.clone(), job))
+    }
+
+    fn start_worker(&self, directory: &str) -> WorkerHandle {
         let (steps, queue) = mpsc::channel(QUEUE_CAPACITY);
-        let (write_error, abandoned) = (WriteError::default(), Arc::<Mutex<Option<String>>>::default());
-        let gc_error = Arc::<Mutex<Option<String>>>::default();
         let configured = self.install_dirs.get(Path::new(directory)).cloned();
+        let install_dir = configured.unwrap_or_else(|| InstallDir::new(Path::new(directory)));
+        let handle = WorkerHandle {
+            steps,
+            commands: CommandRunner::new(self, directory, install_dir.clone()),
+            write_error: WriteError::default(),
+            abandoned: Arc::default(),
+            gc_error: Arc::default(),
+        };
         let worker = InstallWorker {
             storage: self.storage.clone(),
             directory: directory.to_owned(),
-            install_dir: configured.unwrap_or_else(|| InstallDir::new(Path::new(directory))),
-            pending: PendingWrites::strict(write_error.clone()),
-            abandoned: abandoned.clone(),
-            gc_error: gc_error.clone(),
+            install_dir,
+            pending: PendingWrites::strict(handle.write_error.clone()),
+            abandoned: handle.abandoned.clone(),
+            gc_error: handle.gc_error.clone(),
             done: self.done.clone(),
             keep_releases: self.keep_releases,
             stop: self.stop.clone(),
-            replaced: self.replaced.clone(),
             unpacking: self.unpacking.clone(),
             tasks: Handle::current(),
             program_fault: RefCell::default(),
-            activated_at: Cell::new(SystemTime::UNIX_EPOCH),
-            step_lock: Arc::default(),
+            commands: handle.commands.clone(),
         };
         spawn_blocking(move || worker.run(queue));
-        self.workers
-            .insert(directory.to_owned(), WorkerHandle { steps: steps.clone(), write_error, abandoned, gc_error });
-        steps
+        handle
     }
 
     /// Abandons an install transaction in `directory`, so that its running work ends early.
@@ -179,17 +193,13 @@ struct InstallWorker {
     done: mpsc::Sender<Input>,
     keep_releases: u32,
     stop: CancellationToken,
-    replaced: CancellationToken,
     unpacking: Arc<Semaphore>,
     /// The async runtime that waits for operator-defined commands, such as health checks. Those commands are slow, and
     /// the worker thread has other work.
     tasks: Handle,
     /// The result of the last check of the program. A fault is logged once.
     program_fault: RefCell<Option<ProgramFault>>,
-    /// Time of the last activation, from which the service's output belongs to the running release.
-    activated_at: Cell<SystemTime>,
-    /// Held while a release step or a check with one runs. They share one unit.
-    step_lock: Arc<tokio::sync::Mutex<()>>,
+    commands: CommandRunner,
 }
 
 impl InstallWorker {
@@ -329,16 +339,16 @@ impl InstallWorker {
                 self.respond(InstallResponse::Switched { transaction, result });
             }
             InstallEffect::Activate { transaction, activation, context: subject, is_first } => {
-                self.activate(transaction, activation, subject, is_first);
+                self.commands.activate(transaction, activation, subject, is_first);
             }
             InstallEffect::RunStep { transaction, step, release_dir, settings, context } => {
-                self.run_step(transaction, step, release_dir, settings, context);
+                self.commands.run_step(transaction, step, release_dir, settings, context);
             }
             InstallEffect::Check { transaction, request, settings, context, is_first } => {
-                self.check(transaction, request, settings, context, is_first);
+                self.commands.check(transaction, request, settings, context, is_first);
             }
             InstallEffect::Stop { activation } => {
-                let _drained = self.step_lock.blocking_lock();
+                let _drained = self.commands.step_lock.blocking_lock();
                 self.respond(InstallResponse::Stopped {
                     result: activation.map_or(Ok(()), |activation| self.stop(&activation)),
                 });
@@ -352,7 +362,7 @@ impl InstallWorker {
             }
             InstallEffect::Discard { transaction } => self.discard(&transaction),
             InstallEffect::Remove { activation } => {
-                let _drained = self.step_lock.blocking_lock();
+                let _drained = self.commands.step_lock.blocking_lock();
                 let result = self.remove(activation.as_ref());
                 self.respond(InstallResponse::Removed { result });
             }

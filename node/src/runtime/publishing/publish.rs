@@ -362,7 +362,11 @@ impl PublishSession {
         if let SubmitOutcome::Bases(artifacts, recompression) = self.submit(query).await? {
             bases.recompression = recompression;
             if request.patch_from.is_empty() {
-                bases.releases = artifacts.iter().filter_map(|artifact| view.release_of(artifact)).cloned().collect();
+                bases.releases = artifacts
+                    .iter()
+                    .filter_map(|artifact| view.patch_partner(artifact, &prepared.release.id))
+                    .cloned()
+                    .collect();
             }
         }
         let wanted = bases.releases.clone();

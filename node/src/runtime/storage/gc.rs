@@ -139,7 +139,7 @@ impl Runtime {
     }
 
     fn describe(&self, held: &InventoryEntry) -> GcArtifact {
-        let release = self.engine.catalog().and_then(|view| view.release_of(&held.artifact));
+        let release = self.engine.release_for(&held.artifact);
         GcArtifact {
             sha256: held.artifact,
             product: release.map(|release| release.id.product.clone()),

@@ -10,7 +10,6 @@ use updraft_protocol::release::Release;
 use updraft_protocol::units::bytes;
 
 use crate::archive::{PatchError, PatchFile, ReleaseFiles, apply_chain, repack};
-use crate::engine::install::release_dir;
 use crate::engine::io::{FailureCause, PatchStep, StepFailure};
 use crate::installer::InstallDir;
 use crate::platform::file::WRITE_CHUNK_BYTES;
@@ -99,7 +98,7 @@ pub(crate) fn rebuild(
     if to.length > free {
         return Err(RebuildError::Space { needed: to.length, free });
     }
-    let tree_of = |release: &Release| InstallDir::new(Path::new(directory?)).files(&release_dir(release)).ok();
+    let tree_of = |release: &Release| InstallDir::new(Path::new(directory?)).files_with(&release.artifact).ok();
     if let Some(files) = tree_of(to) {
         match put(step, &files, store, is_stopping) {
             // A program changed the tree.

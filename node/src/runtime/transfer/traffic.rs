@@ -74,14 +74,13 @@ fn artifact(engine: &Engine, transfer: &Transfer, http: &UploadThrottle) -> Arti
     let counts = transfer.counts;
     let digest = &transfer.artifact;
     let patch = engine.catalog().and_then(|view| view.patches.iter().find(|patch| patch.sha256 == *digest));
-    let release_of = |artifact: &Digest| engine.catalog().and_then(|view| view.release_of(artifact));
-    let release = release_of(patch.map_or(digest, |patch| &patch.to));
+    let release = engine.release_for(patch.map_or(digest, |patch| &patch.to));
     ArtifactView {
         sha256: transfer.artifact,
         product: release.map(|release| release.id.product.clone()),
         version: release.map(|release| release.id.version.to_string()),
         platform: release.map(|release| release.id.platform.clone()),
-        patch_from: patch.and_then(|patch| release_of(&patch.from)).map(|from| from.id.version.to_string()),
+        patch_from: patch.and_then(|patch| engine.release_for(&patch.from)).map(|from| from.id.version.to_string()),
         size_bytes: transfer.bytes_total,
         bytes_done: transfer.bytes_done,
         active: transfer.active,

@@ -103,8 +103,8 @@ impl Runtime {
     }
 
     fn wanted(&self, seed: &PeerId, handle: u32, artifact: Digest, block: BlockRange) -> Option<WebBlockRequest> {
-        let download = self.engine.catalog()?.download(&artifact)?;
-        let (length, path) = (download.length, path_of(&download));
+        let download = self.engine.downloads().find(|download| download.sha256 == artifact)?;
+        let (length, path) = (download.length, path_of(download));
         if self.serves_plaintext(seed) {
             return Some(WebBlockRequest { handle, artifact, length, path, first_piece: None, block });
         }
@@ -122,8 +122,8 @@ impl Runtime {
         } else {
             let max_bytes = request.max_response_bytes();
             let is_encrypted = matches!(request.file, MetaFile::Manifest { .. }) && !self.serves_plaintext(&seed);
-            let path =
-                path_of_file(&request.file, view).map(|path| if is_encrypted { encrypted_path(&path) } else { path });
+            let path = path_of_file(&request.file, self.engine.downloads().cloned())
+                .map(|path| if is_encrypted { encrypted_path(&path) } else { path });
             path.map(|path| WebFileRequest::Path { path, max_bytes })
         };
         if let Some(wanted) = wanted {

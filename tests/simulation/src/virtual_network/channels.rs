@@ -7,20 +7,21 @@ use updraft_engine::metadata::catalog::CatalogView;
 use updraft_engine::publish::draft::MetadataDraft;
 use updraft_engine::publish::policy::{ChannelChange, apply};
 use updraft_engine::publish::push_rule::irreversible_since;
-use updraft_engine::publish::pushed::{self, NewRelease};
+use updraft_engine::publish::pushed::{self, NewRelease, PreparedPatch};
 use updraft_engine::publish::signed::SignedMetadata;
 use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::Manifest;
 use updraft_protocol::meta::MetaFile;
 use updraft_protocol::names::Channel;
-use updraft_protocol::release::Release;
+use updraft_protocol::release::{ArtifactFormat, Release};
 use updraft_protocol::rollout::RolloutSchedule;
 
 use super::{StoreModel, VirtualNetwork};
 use crate::piece_store::PieceStore;
 use crate::product;
-use crate::repository::release;
+use crate::repository::manifest_of;
+use crate::repository::{patch_of, release};
 
 impl VirtualNetwork {
     /// The metadata that the seed builds on.
@@ -58,11 +59,38 @@ impl VirtualNetwork {
         self.pack(manifest);
         let (view, now, channel) = (self.seed_view(), self.wall(), Channel::stable());
         let release = &Release { irreversible_since: irreversible_since(&view, release), ..release.clone() };
-        let new = NewRelease { release, patches: &[], channel: &channel, rollout };
+        let patch = self.make_patch(release, &view);
+        let new = NewRelease { release, patches: patch.as_slice(), channel: &channel, rollout };
         let role = pushed::sign(&product(), Some(new), &[], &view, &self.keys, now).expect("signed in memory");
         let (signed, _) =
             pushed::accept(&role.push, &role.file, None, &view, &self.keys, now).expect("it may be published");
         self.apply_signed(signed);
+    }
+
+    /// Makes a patch to a tree from the newest other one of its platform, if that saves bytes.
+    fn make_patch(&mut self, new: &Release, view: &CatalogView) -> Option<PreparedPatch> {
+        let mut older = view.releases_of(&new.id.product).iter().rev();
+        let base = older.find(|base| base.id.platform == new.id.platform && base.artifact != new.artifact)?;
+        let manifest = manifest_of(format!("{} {}", base.artifact, new.artifact).as_bytes());
+        if new.format != ArtifactFormat::TarZst || manifest.length() >= new.length {
+            return None;
+        }
+        let patch = patch_of(base.artifact, new.artifact, &manifest, Some(3));
+        self.nodes[0].files.insert(MetaFile::Manifest { sha256: patch.manifest.sha256 }, manifest.encode());
+        self.pack(manifest.clone());
+        Some(PreparedPatch { patch, manifest, from: base.id.version.clone() })
+    }
+
+    /// A node's store makes the artifact of `release` from patches.
+    pub(super) fn rebuild(&mut self, index: usize, release: &Release) {
+        let file = MetaFile::Manifest { sha256: release.manifest.sha256 };
+        let encoded = self.nodes[0].files[&file].clone();
+        let manifest = Arc::new(Manifest::decode(&encoded, &release.manifest.sha256).expect("the seed made it"));
+        let have = Bitmap::full(manifest.piece_count());
+        let store = StoreModel { manifest: manifest.clone(), have, pieces: PieceStore::default() };
+        self.nodes[index].files.insert(file, encoded);
+        self.nodes[index].artifacts.insert(release.artifact, store);
+        self.soon(index, Input::Patched { artifact: release.artifact, result: Ok(manifest) });
     }
 
     /// An operator changes the channel.

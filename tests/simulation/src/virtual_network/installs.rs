@@ -158,7 +158,14 @@ impl VirtualNetwork {
                 let failure = StepFailure { reason: "the disk is full".to_owned(), cause: FailureCause::NoSpace };
                 InstallResponse::Staged { transaction, result: Err(failure) }
             }
-            InstallEffect::Stage { transaction, .. } => InstallResponse::Staged { transaction, result: Ok(None) },
+            InstallEffect::Stage { transaction, release, patch, .. } => {
+                assert!(
+                    patch.is_none_or(|step| step.to == release),
+                    "the patch makes another release than {}",
+                    release.id
+                );
+                InstallResponse::Staged { transaction, result: Ok(None) }
+            }
             InstallEffect::RunHook { transaction, .. } => {
                 InstallResponse::HookEnded { transaction, result: Ok(()), output }
             }

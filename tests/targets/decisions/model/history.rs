@@ -130,6 +130,8 @@ pub(super) struct ReleaseSpec {
     /// `--min-from` names the release before.
     pub(super) needs_previous: bool,
     pub(super) is_irreversible: bool,
+    /// Releases with the same number here have the same artifact on all platforms, and come with patches.
+    pub(super) shared_files: Option<u8>,
 }
 
 impl ReleaseSpec {
@@ -140,6 +142,7 @@ impl ReleaseSpec {
         is_critical: false,
         needs_previous: false,
         is_irreversible: false,
+        shared_files: None,
     };
 }
 

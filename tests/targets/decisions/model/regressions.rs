@@ -195,3 +195,11 @@ fn a_failure_is_shown_again_once_a_waiting_removal_is_called_off() {
     let [hours, seconds, minutes] = [2 * HOUR_MS, 10 * SECOND_MS, 120 * SECOND_MS].map(|ms| HistoryStep::Wait { ms });
     check(&machines, &[ASSIGN, hours, HistoryStep::Publish(release), seconds, unassign, minutes, ASSIGN]);
 }
+
+#[test]
+fn a_machine_that_skips_a_release_installs_the_next_one_with_the_same_files() {
+    let publish = HistoryStep::Publish(ReleaseSpec { shared_files: Some(0), ..ReleaseSpec::PLAIN });
+    let stop = HistoryStep::Machine(0, MachineAction::Stop(StopKind::Shutdown));
+    let start = HistoryStep::Machine(0, MachineAction::Start);
+    check(&[MachineSpec::PLAIN; 2], &[stop, publish, LONG_WAIT, publish, start, LONG_WAIT]);
+}

@@ -121,9 +121,20 @@ fn releases(mix: FeatureMix) -> impl Strategy<Value = HistoryStep> {
         mix.flag(HistoryFeature::Steps, 0.4),
         mix.flag(HistoryFeature::Migrations, 0.25),
     );
-    (health, proptest::option::weighted(0.5, plans()), builds, flags).prop_map(
-        |(health, rollout, builds, (is_critical, needs_previous, is_irreversible))| {
-            HistoryStep::Publish(ReleaseSpec { health, rollout, builds, is_critical, needs_previous, is_irreversible })
+    let shared_files = proptest::option::weighted(0.5, 0..2_u8);
+    (health, proptest::option::weighted(0.5, plans()), builds, flags, shared_files).prop_map(
+        |(health, rollout, builds, (is_critical, needs_previous, is_irreversible), shared_files)| {
+            // Equal files work equally well.
+            let shared_files = if health == ReleaseHealth::Good { shared_files } else { None };
+            HistoryStep::Publish(ReleaseSpec {
+                health,
+                rollout,
+                builds,
+                is_critical,
+                needs_previous,
+                is_irreversible,
+                shared_files,
+            })
         },
     )
 }

@@ -90,7 +90,7 @@ fn patches_between_recent_releases_stay_listed_and_shortcuts_only_to_offers() {
         repository.add_patch((&artifacts[5], &artifacts[to]), &vec![1; to], Some(9), start());
     }
     let view = repository.view();
-    let new = view.release_of(artifacts[34].artifact()).expect("listed");
+    let new = view.releases_with(*artifacts[34].artifact()).next().expect("listed");
     let needed = needed_patches(&view, new, &BTreeSet::from([&new.id.version]), view.patches.iter().map(AsRef::as_ref));
     let stays = |from: usize, to: usize| needed.contains(&(*artifacts[from].artifact(), *artifacts[to].artifact()));
     assert!((4..34).all(|minor| stays(minor, minor + 1) && stays(minor + 1, minor)));
@@ -111,7 +111,7 @@ fn a_channel_has_a_chain_of_its_own_for_machines_whose_ticket_covers_no_other() 
     let direct = repository.add_patch((&old, &new), &[5; 3_000], Some(9), start());
 
     let view = repository.view();
-    let newest = view.release_of(new.artifact()).expect("listed");
+    let newest = view.releases_with(*new.artifact()).next().expect("listed");
     let bases: Vec<_> = patch_bases(newest, &[], &view, &BTreeMap::new()).iter().map(|base| base.artifact).collect();
     assert_eq!(bases, [*between.artifact(), *old.artifact()]);
     let needed = needed_patches(&view, newest, &BTreeSet::new(), view.patches.iter().map(AsRef::as_ref));

@@ -123,7 +123,8 @@ fn a_node_whose_neighbours_send_nothing_dials_the_seed_of_its_ticket() {
     let (signed, _) =
         pushed::accept(&pushed.push, &pushed.file, None, &view, &TestKeys::default(), wall).expect("signed");
     node.input(Input::Published { head: signed.head, files: signed.files });
-    let found = node.engine.catalog().and_then(|view| view.release_of(&next.artifact).cloned()).expect("it is listed");
+    let found =
+        node.engine.catalog().and_then(|view| view.releases_with(next.artifact).next().cloned()).expect("it is listed");
     node.input(Input::Operator(OperatorCommand::Fetch(found)));
     node.wait(3_000);
     assert!(node.dialled.is_empty(), "neighbours get some time");
@@ -268,7 +269,7 @@ fn only_a_publisher_learns_which_releases_the_fleet_runs() {
     let PushResponse::Bases { artifacts, recompression } = seed.push(1, &publisher.push) else { panic!("no answer") };
     assert_eq!(recompression, RecompressionSupport::Seed, "the machine reports no schema");
     let view = seed.engine.catalog().expect("a seed has a set");
-    let named = artifacts.iter().filter_map(|artifact| view.release_of(artifact));
+    let named = artifacts.iter().filter_map(|artifact| view.releases_with(*artifact).next());
     assert_eq!(named.map(|release| release.id.version.to_string()).collect::<Vec<_>>(), ["1.0.0", "1.1.0"]);
     assert!(seed.requests.is_empty(), "nothing is fetched for a question");
     seed.wait(2_000);

@@ -238,3 +238,25 @@ fn the_loser_of_a_race_learns_which_version_exists() {
     seed.takes_an_honest_push(1, "1.5.0");
     assert_eq!(seed.push(2, &loser.push), PushResponse::Overtaken { version: loser.push.version });
 }
+
+#[test]
+fn a_second_description_of_a_listed_file_must_agree_with_the_first() {
+    let seed = PushSeed::engine(|_, repository| drop(repository.publish("1.5.0", b"approved", start())));
+    let view = seed.engine.catalog().expect("a set");
+    let verdict = |change: fn(&mut Release)| {
+        let (mut again, _) = release("app", "2.0.0", b"approved");
+        change(&mut again);
+        let pushed = seed.forge(Some(&again), &key(), |_| {});
+        validate(&pushed.push, &pushed.file, view, start()).err()
+    };
+    assert_eq!(verdict(|_| {}), None);
+    let changes: [fn(&mut Release); 4] = [
+        |release| release.content.files_sha256 = Some(Digest::ZERO),
+        |release| release.length += 1,
+        |release| release.manifest.sha256 = Digest::ZERO,
+        |release| release.content.sha256 = Digest::ZERO,
+    ];
+    for change in changes {
+        assert!(matches!(verdict(change), Some(RuleError::Conflicts { .. })));
+    }
+}

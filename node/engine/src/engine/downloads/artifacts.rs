@@ -5,15 +5,39 @@ use std::sync::Arc;
 use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::Manifest;
+use updraft_protocol::release::Release;
 
 use crate::engine::Engine;
+use crate::install::Subscription;
 use crate::io::{Effect, EventKind, Now, StoreEffect};
+use crate::metadata::catalog::DownloadTarget;
 use crate::transfer::wanted::DownloadStage;
 
 /// Minimum interval between two full hash checks of an artifact with an unreadable block.
 const RECHECK_INTERVAL_MS: u64 = 60_000;
 
 impl Engine {
+    /// The release under whose name this node downloads and shows `artifact`: the one that it wants or has installed,
+    /// or else the newest with that artifact, of a subscribed product if possible.
+    pub fn release_for(&self, artifact: &Digest) -> Option<&Arc<Release>> {
+        self.catalog.view()?.releases_with(*artifact).max_by_key(|release| {
+            let own =
+                || self.subscriptions.iter().filter(|subscription| subscription.spec.product == release.id.product);
+            let is_wanted = own()
+                .filter_map(Subscription::wanted)
+                .chain(self.requested.get(artifact))
+                .any(|wanted| wanted.id == release.id);
+            let runs_here = own().any(|s| release.id.platform.runs_on(s.spec.platform(&self.config.platform)));
+            let is_installed = own().flat_map(|s| &s.installed).any(|tree| tree.version == release.id.version);
+            (is_wanted, runs_here, is_installed)
+        })
+    }
+
+    /// The files that this node wants, each under the path of the release or patch that it wants it for.
+    pub fn downloads(&self) -> impl Iterator<Item = &DownloadTarget> {
+        self.wanted.downloads()
+    }
+
     /// Adds a complete artifact that was packed on this node. The node serves it, and retains it for a while even if no
     /// metadata lists it.
     pub(crate) fn add_artifact(&mut self, manifest: &Arc<Manifest>, now: Now) {
@@ -110,10 +134,11 @@ impl Engine {
     pub(crate) fn artifact_complete(&mut self, artifact: &Digest, now: Now) {
         self.wanted.set_stage(artifact, DownloadStage::Complete);
         self.mark_repaired(artifact);
-        if self.requested.remove(artifact) {
+        let release = self.release_for(artifact).cloned();
+        if self.requested.remove(artifact).is_some() {
             self.pin(artifact, now);
         }
-        if let Some(release) = self.catalog.view().and_then(|view| view.release_of(artifact)).cloned() {
+        if let Some(release) = release {
             let how = self.patches.applied(artifact).map(|step| format!(", made with a {step}")).unwrap_or_default();
             let text = format!("{} is complete and verified{how}", release.id);
             self.emit_for(&release, EventKind::FetchComplete, text);

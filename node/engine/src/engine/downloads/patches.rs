@@ -37,9 +37,10 @@ impl Engine {
             let mut patches = view.patches.iter().filter(|patch| patch.to == *artifact);
             !self.has_artifact(artifact) && patches.any(|patch| self.has_artifact(&patch.sha256))
         };
-        let installed = self.subscriptions.iter().filter_map(Subscription::installed_artifact);
-        let needed = installed.filter(|artifact| is_needed(artifact) && came_as_patch(artifact));
-        needed.filter_map(|artifact| view.release_of(artifact)).cloned().collect()
+        let needed = self.subscriptions.iter().filter(|subscription| {
+            subscription.installed_artifact().is_some_and(|artifact| is_needed(artifact) && came_as_patch(artifact))
+        });
+        needed.filter_map(|s| s.listed(s.installed.as_ref()?, view, &self.config.platform)).cloned().collect()
     }
 
     /// Notes that a neighbour wants the artifact of the release for which `is_meant` holds, if that release is
@@ -48,7 +49,7 @@ impl Engine {
         let Some(view) = self.catalog.view() else { return };
         let own = self.subscriptions.iter().flat_map(|s| [s.installed_artifact().copied(), s.target_artifact()]);
         let mut lacking = own.flatten().filter(|artifact| !self.has_artifact(artifact));
-        let demanded = lacking.find(|artifact| view.release_of(artifact).is_some_and(|release| is_meant(release)));
+        let demanded = lacking.find(|artifact| view.releases_with(*artifact).any(|release| is_meant(release)));
         if demanded.is_some_and(|artifact| self.patches.demanded.insert(artifact)) {
             self.reconcile(now);
         }
@@ -71,7 +72,7 @@ impl Engine {
             own.any(|own| own == Some(*artifact))
         };
         self.patches.prune(
-            |artifact| view.release_of(artifact).is_some() || self.pushes.needs(artifact),
+            |artifact| view.lists_artifact(artifact) || self.pushes.needs(artifact),
             |artifact| {
                 let is_wanted = has(for_install, artifact) || has(in_full, artifact) || is_own(artifact);
                 is_wanted && !self.fetch.is_complete(artifact) || self.pushes.needs(artifact)
@@ -115,7 +116,7 @@ impl Engine {
 
     /// Whether only other nodes still need `artifact`, because its release is already installed on this machine.
     fn is_for_others(&self, artifact: &Digest) -> bool {
-        !self.requested.contains(artifact)
+        !self.requested.contains_key(artifact)
             && !self.subscriptions.iter().any(|subscription| subscription.is_fetching(artifact))
             && self.subscriptions.iter().any(|subscription| subscription.installed_artifact() == Some(artifact))
     }

@@ -96,7 +96,7 @@ impl Engine {
 
     /// Releases whose artifacts must be repaired: each artifact is damaged, still incomplete, and needed. Being
     /// downloaded for the repair does not by itself make an artifact needed.
-    pub(crate) fn to_repair(&self, view: &CatalogView) -> Vec<Arc<Release>> {
+    pub(crate) fn to_repair(&self) -> Vec<Arc<Release>> {
         if self.retention.damaged.is_empty() {
             return Vec::new();
         }
@@ -106,7 +106,7 @@ impl Engine {
             self.retention.damaged.contains_key(&stored.artifact) && !self.fetch.is_complete(&stored.artifact)
         };
         let damaged = self.inventory().into_iter().filter(is_damaged);
-        damaged.filter(is_needed).filter_map(|stored| view.release_of(&stored.artifact).cloned()).collect()
+        damaged.filter(is_needed).filter_map(|stored| self.release_for(&stored.artifact).cloned()).collect()
     }
 
     /// Retains a newly packed or pushed artifact for `FRESH_TTL_MS`, even if no metadata lists it yet.
@@ -167,7 +167,7 @@ impl Engine {
         let need_of = |artifact: &Digest| {
             let Some(needed) = &needed else { return Some(Need::Doubt) };
             let otherwise = [
-                (self.wanted.get(artifact).is_some() || self.requested.contains(artifact), Need::Fetched),
+                (self.wanted.get(artifact).is_some() || self.requested.contains_key(artifact), Need::Fetched),
                 (self.retention.pins.contains_key(artifact), Need::Pinned),
                 (self.retention.fresh.contains_key(artifact), Need::Fresh),
                 (self.pushes.needs(artifact), Need::Pushed),
@@ -214,7 +214,7 @@ impl Engine {
     /// The position of an artifact's release in the list of releases, oldest version first. `None`, which sorts first,
     /// if the artifact is not listed.
     fn age_rank(&self, artifact: &Digest) -> Option<usize> {
-        self.catalog.view()?.releases.iter().position(|release| release.artifact == *artifact)
+        self.catalog.view()?.releases.iter().rposition(|release| release.artifact == *artifact)
     }
 
     /// Artifacts that any channel offers.
@@ -270,7 +270,7 @@ impl Engine {
         // Once its release is listed, an artifact is retained for that reason alone, and is removed when the release
         // retires.
         let view = self.catalog.view();
-        let is_listed = |artifact: &Digest| view.is_some_and(|view| view.release_of(artifact).is_some());
+        let is_listed = |artifact: &Digest| view.is_some_and(|view| view.lists_artifact(artifact));
         self.retention.fresh.retain(|artifact, until_ms| now.mono_ms < *until_ms && !is_listed(artifact));
         let expired: Vec<Digest> =
             self.retention.pins.iter().filter(|(_, until)| now.wall >= **until).map(|(pinned, _)| *pinned).collect();

@@ -73,6 +73,10 @@ fn play(world: &mut World, turns: Vec<Turn>) {
         }
         world.check();
     }
+    // The installer times out what it has begun, so each response comes in the end.
+    while let Some(open) = world.late.pop() {
+        world.deliver(open, Answer::Bad, usize::MAX);
+    }
 }
 
 proptest! {

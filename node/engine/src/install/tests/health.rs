@@ -25,8 +25,9 @@ struct SteppedService {
     actions: Vec<InstallerAction>,
     /// The steps that fail, and the releases whose checks fail.
     failing: Vec<InstallerAction>,
-    /// The steps that never end.
+    /// The steps that wait for the disk, and the response of the last one.
     hanging: Vec<InstallerAction>,
+    delayed: Option<InstallResponse>,
 }
 
 fn minor_of(release_dir: &str) -> u64 {
@@ -39,8 +40,15 @@ impl SteppedService {
         let steps = Some(StepSettings { unit: None, commands: BTreeMap::new(), timeout_ms: 5_000 });
         let stored = Recovered { settings: ActivationSettings { steps, ..settings() }, ..Recovered::default() };
         let subscription = Subscription::restore(spec(), stored.clone(), 0);
-        let mut service =
-            Self { subscription, stored, now_ms: 0, actions: Vec::new(), failing: Vec::new(), hanging: Vec::new() };
+        let mut service = Self {
+            subscription,
+            stored,
+            now_ms: 0,
+            actions: Vec::new(),
+            failing: Vec::new(),
+            hanging: Vec::new(),
+            delayed: None,
+        };
         assert_eq!(service.install(&release(0)), [Switch(0), Step(BeforeStart, 0), Start(0), Step(AfterHealthy, 0)]);
         service
     }
@@ -105,12 +113,12 @@ impl SteppedService {
                 let action = Step(step, minor_of(&release_dir));
                 self.actions.push(action);
                 let result = if self.failing.contains(&action) { Err(StepFailure::timed_out()) } else { Ok(()) };
-                (!self.hanging.contains(&action)).then_some(InstallResponse::StepEnded {
-                    transaction,
-                    step,
-                    result,
-                    output,
-                })
+                let response = InstallResponse::StepEnded { transaction, step, result, output };
+                if self.hanging.contains(&action) {
+                    self.delayed = Some(response);
+                    return None;
+                }
+                Some(response)
             }
             InstallEffect::Activate { transaction, context, .. } => {
                 self.actions.push(Start(context.version.minor));
@@ -158,8 +166,9 @@ fn a_success_is_reported_only_when_the_machine_is_back_in_service() {
     service.hanging.push(Step(AfterHealthy, 1));
     assert_eq!(service.install(&release(1)).last(), Some(&Step(AfterHealthy, 1)));
     assert_eq!(reported(&service), (Some(InstallOutcome::Began), false));
-    service.hanging.clear();
     service.run(600);
+    assert_eq!(service.subscription.health_fault(), None, "a step that has not run has no result");
+    service.subscription.on_response(service.delayed.take().expect("the step was requested"), service.now_ms);
     assert_eq!(reported(&service), (Some(InstallOutcome::Installed), true));
 }
 

@@ -177,9 +177,22 @@ impl CatalogView {
         compatible.min_by_key(|release| release.id.platform.rank_on(platform))
     }
 
-    /// The release that has this artifact.
-    pub fn release_of(&self, artifact: &Digest) -> Option<&Arc<Release>> {
-        self.releases.iter().find(|release| release.artifact == *artifact)
+    /// The releases that have this artifact. A digest names bytes, not a release: any publisher can list the same file
+    /// under another version or platform. So nothing is installed or verified by one of these.
+    pub fn releases_with(&self, artifact: Digest) -> impl DoubleEndedIterator<Item = &Arc<Release>> {
+        self.releases.iter().filter(move |release| release.artifact == artifact)
+    }
+
+    /// Whether any release has this artifact.
+    pub fn lists_artifact(&self, artifact: &Digest) -> bool {
+        self.releases_with(*artifact).next().is_some()
+    }
+
+    /// The newest release with this artifact that a patch to or from `other` can mean: one of the same product, and of
+    /// the same platform if there is one.
+    pub fn patch_partner(&self, artifact: &Digest, other: &ReleaseId) -> Option<&Arc<Release>> {
+        let builds = self.releases_of(&other.product).iter().filter(|build| build.artifact == *artifact);
+        builds.max_by_key(|build| (build.id.platform == other.platform, build.id.version < other.version))
     }
 
     /// The products that the artifact or patch with the digest `file` belongs to. Several products may share one file.

@@ -37,14 +37,17 @@ pub(crate) async fn run_in_step_unit(unit: &str, root: &Path, spec: &CommandSpec
     // A migration outlives a node that is restarted, and must not be cut off.
     await_state_change(unit, "activating", root, deadline).await;
     let (path, script) = (root.join(STEP_SCRIPT), script(spec));
+    let remaining = deadline - Instant::now();
     // Health checks repeat for ever, and flash memory wears out.
     if std::fs::read_to_string(&path).ok().as_ref() != Some(&script)
         && let Err(error) = atomic::write(&path, script.as_bytes(), 0o644)
     {
         return not_started(format!("cannot write {}: {error}", path.display()));
     }
+    // A slow disk must not use up the time of the step.
+    let deadline = Instant::now() + remaining;
     let since = SystemTime::now();
-    let outcome = systemctl_on(&["restart"], &units, root, (deadline - Instant::now()).max(MIN_TIMEOUT)).await;
+    let outcome = systemctl_on(&["restart"], &units, root, remaining.max(MIN_TIMEOUT)).await;
     if let Some(refusal) = refusal(&outcome) {
         return not_started(format!("{refusal}; let the node's user restart and stop {unit}"));
     }

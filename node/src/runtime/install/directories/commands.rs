@@ -1,20 +1,62 @@
 //! The slow commands of an install directory: activation, release steps and health checks. They run in the background.
 
 use std::path::PathBuf;
-use std::time::SystemTime;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, SystemTime};
 
-use super::InstallWorker;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use super::InstallWorkers;
+use crate::common::lock::lock;
 use crate::common::tasks::{blocking, spawn};
 use crate::engine::io::{
-    Activation, ActivationSettings, CheckRequest, HookContext, Input, InstallResponse, ReleaseStep, StartMethod,
+    Activation, ActivationSettings, CheckRequest, CheckResult, HookContext, Input, InstallResponse, ReleaseStep,
+    StartMethod, StepFailure,
 };
 use crate::installer::{self, InstallDir};
 use crate::runtime::install::disk_state;
+use crate::runtime::startup::open::NodeStorage;
 
-impl InstallWorker {
+/// Time that a check or a step may take beyond the timeouts of its parts: to end a process, and to read its log. Bounds
+/// the wait for a process that cannot be killed.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(60);
+/// The parts of a check that each have its timeout: the service's state, the probe, and the step `health`.
+const CHECK_PARTS: u32 = 3;
+
+/// Starts the commands of one install directory.
+#[derive(Debug, Clone)]
+pub(super) struct CommandRunner {
+    storage: NodeStorage,
+    directory: String,
+    install_dir: InstallDir,
+    done: mpsc::Sender<Input>,
+    stop: CancellationToken,
+    pub(super) replaced: CancellationToken,
+    /// Time of the last activation, from which the service's output belongs to the running release.
+    activated_at: Arc<Mutex<SystemTime>>,
+    /// Held while a release step or a check with one runs. They share one unit.
+    pub(super) step_lock: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl CommandRunner {
+    pub(super) fn new(workers: &InstallWorkers, directory: &str, install_dir: InstallDir) -> Self {
+        Self {
+            storage: workers.storage.clone(),
+            directory: directory.to_owned(),
+            install_dir,
+            done: workers.done.clone(),
+            stop: workers.stop.clone(),
+            replaced: workers.replaced.clone(),
+            activated_at: Arc::new(Mutex::new(SystemTime::UNIX_EPOCH)),
+            step_lock: Arc::default(),
+        }
+    }
+
     pub(super) fn activate(&self, transaction: String, activation: Activation, context: HookContext, is_first: bool) {
         let (storage, dir, root) = (self.storage.clone(), self.install_dir.clone(), PathBuf::from(&self.directory));
-        self.activated_at.set(SystemTime::now());
+        *lock(&self.activated_at) = SystemTime::now();
         match activation.starter {
             StartMethod::Node => self.replaced.cancel(),
             StartMethod::Reboot(_) => disk_state::remember_reboot(&storage.state, &root),
@@ -43,7 +85,11 @@ impl InstallWorker {
         // The lock is taken here, so that steps run in the order of their effects.
         let (dir, lock) = (self.install_dir.clone(), self.step_lock.clone().blocking_lock_owned());
         self.spawn(async move {
-            let (result, output) = dir.run_step(&release_dir, step, &settings, &context).await;
+            let activation_ms = settings.activation.as_ref().map_or(0, |activation| activation.timeout_ms);
+            let step_ms = settings.steps.as_ref().map_or(0, |steps| steps.timeout_ms);
+            let limit = Duration::from_millis(activation_ms.saturating_add(step_ms)) + CLEANUP_TIMEOUT;
+            let ended = timeout(limit, dir.run_step(&release_dir, step, &settings, &context)).await;
+            let (result, output) = ended.unwrap_or_else(|_| (Err(StepFailure::timed_out()), String::new()));
             drop(lock);
             InstallResponse::StepEnded { transaction, step, result, output }
         });
@@ -58,11 +104,15 @@ impl InstallWorker {
         is_first: bool,
     ) {
         let (storage, dir, root) = (self.storage.clone(), self.install_dir.clone(), PathBuf::from(&self.directory));
-        let lock = settings.steps.as_ref().map(|_| self.step_lock.clone().blocking_lock_owned());
-        let started = self.activated_at.get();
+        let step_lock = self.step_lock.clone();
+        let started = *lock(&self.activated_at);
+        let timeout_ms = settings.health.as_ref().map_or(0, |policy| policy.timeout_ms);
+        let limit = Duration::from_millis(timeout_ms) * CHECK_PARTS + CLEANUP_TIMEOUT;
         self.spawn(async move {
-            let mut result = installer::check_health(&root, &settings, request, &context, started).await;
-            drop(lock);
+            let guard = if settings.steps.is_some() { Some(step_lock.lock().await) } else { None };
+            let ended = timeout(limit, installer::check_health(&root, &settings, request, &context, started)).await;
+            let mut result = ended.unwrap_or_else(|_| CheckResult::failed("the health check did not end"));
+            drop(guard);
             let is_command = matches!(settings.starter(), Some(StartMethod::Command(_)));
             if let Some(reason) = result.failure.as_mut().filter(|_| is_command)
                 && blocking(move || disk_state::has_program_ended(&storage.state, &root, &settings)).await

@@ -26,7 +26,7 @@ impl InstallWorker {
         subject: HookContext,
     ) {
         let (storage, directory, max_delay_s) = (self.storage.clone(), self.directory.clone(), hook.max_defer_s);
-        self.spawn(async move {
+        self.commands.spawn(async move {
             let CommandOutcome { result, output, .. } =
                 installer::run_pre_install_hook(Path::new(&directory), &hook, &subject).await;
             let (now, is_refused) = (wall_clock(), result.is_err());

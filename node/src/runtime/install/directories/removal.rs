@@ -23,7 +23,7 @@ impl InstallWorker {
         let is_itself = activation.starter == StartMethod::Node && installer::started_this_process(root, activation);
         if is_itself && std::env::var_os(INSTALL_DIR_ENV).is_some() {
             self.install_dir.remove_current().map_err(|error| error.to_string())?;
-            self.replaced.cancel();
+            self.commands.replaced.cancel();
         }
         self.tasks.block_on(installer::stop(root, activation))
     }
@@ -37,7 +37,7 @@ impl InstallWorker {
             if activation.starter == StartMethod::Node && installer::started_this_process(root, activation) {
                 self.install_dir.remove_current().map_err(text)?;
                 forgotten(state.forget_install(root))?;
-                self.replaced.cancel();
+                self.commands.replaced.cancel();
                 return Err("this node makes way for the program that installed it, which removes the rest".to_owned());
             }
             self.tasks.block_on(installer::stop(root, activation))?;

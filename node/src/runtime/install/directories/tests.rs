@@ -36,7 +36,9 @@ impl Fixture {
     }
 
     async fn step(&mut self, directory: &str, step: InstallJob) {
-        self.installs.queue(directory).send(step).await.expect("the thread runs");
+        if let Some((queue, job)) = self.installs.route(directory, step) {
+            queue.send(job).await.expect("the thread runs");
+        }
     }
 
     async fn response(&mut self) -> InstallResponse {
@@ -47,8 +49,9 @@ impl Fixture {
 
     /// Waits until all queued steps of `directory` are done.
     async fn until_idle(&mut self, directory: &str) {
-        self.step(directory, InstallJob::Install(check())).await;
-        assert!(matches!(self.response().await, InstallResponse::Checked { .. }));
+        let inspect = InstallEffect::Inspect { release_dir: "1.0.0".to_owned(), settings: Box::default() };
+        self.step(directory, InstallJob::Install(inspect)).await;
+        assert!(matches!(self.response().await, InstallResponse::Inspected { .. }));
     }
 
     /// Renames a table, to take it away or give it back.
@@ -233,7 +236,7 @@ async fn what_follows_a_hold_waits_until_it_is_written() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_directory_unpacks_at_a_time_and_holds_up_no_other_ones_health() {
+async fn one_directory_unpacks_at_a_time_and_holds_up_no_health_check() {
     let mut fixture = Fixture::new();
     let (busy, ill) = (fixture.directory("busy"), fixture.directory("ill"));
     let release = Arc::new(fixture.release());
@@ -247,6 +250,8 @@ async fn one_directory_unpacks_at_a_time_and_holds_up_no_other_ones_health() {
     };
     fixture.step(&busy, InstallJob::Install(stage)).await;
     fixture.until_idle(&ill).await;
+    fixture.step(&busy, InstallJob::Install(check())).await;
+    assert!(matches!(fixture.response().await, InstallResponse::Checked { .. }));
     // An abandoned install stops waiting for its permit.
     fixture.installs.abandon(&busy, "one");
     let InstallResponse::Staged { result: Err(failure), .. } = fixture.response().await else { panic!("not given up") };

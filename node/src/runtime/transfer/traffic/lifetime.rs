@@ -140,7 +140,7 @@ impl Runtime {
         self.lifetime.add(counters, |artifact| {
             let view = view.as_ref()?;
             let patch = view.patches.iter().find(|patch| patch.sha256 == *artifact);
-            let release = view.release_of(patch.map_or(artifact, |patch| &patch.to))?;
+            let release = self.engine.release_for(patch.map_or(artifact, |patch| &patch.to))?;
             Some((release.id.product.clone(), release.id.version.to_string(), release.length))
         });
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use updraft_engine::publish::policy::{ChannelChange, ChannelSettings, SettingUpdate};
-use updraft_protocol::release::Release;
+use updraft_protocol::release::{ArtifactFormat, Release};
 use updraft_protocol::rollout::{RolloutSchedule, percentile_of};
 use updraft_simulation::repository::release;
 use updraft_simulation::virtual_network::peer_id;
@@ -97,7 +97,11 @@ impl HistoryDriver {
         let first_head_version = self.network.head_version(SEED) + 1;
         let mut percentiles = Vec::new();
         for platforms in spec.builds.platforms() {
-            let (mut build, manifest) = release("app", &version, format!("{version} {platforms:?}").as_bytes());
+            let files = match spec.shared_files {
+                Some(number) => vec![number; 1_000],
+                None => format!("{version} {platforms:?}").into_bytes(),
+            };
+            let (mut build, manifest) = release("app", &version, &files);
             if let [platform] = platforms {
                 build.id.platform = platform_of(*platform);
             }
@@ -105,6 +109,7 @@ impl HistoryDriver {
             let irreversible_since = spec.is_irreversible.then(|| version_of(number));
             let build = Release {
                 path: build.id.path(&build.file_name),
+                format: ArtifactFormat::TarZst,
                 critical: spec.is_critical,
                 min_from,
                 irreversible_since,
