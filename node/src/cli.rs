@@ -8,10 +8,10 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::{Args, ColorChoice, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use updraft_api::members::{RevokeRequest, TokenRequest};
+use updraft_config::{ConfigLayer, default_data_dir};
 use updraft_protocol::tuf::RoleName;
 
-use crate::config::{ConfigLayer, default_data_dir};
-use crate::control::members::{RevokeRequest, TokenRequest};
 use crate::telemetry::{self, BackgroundWriter};
 
 mod api;
@@ -234,7 +234,7 @@ impl CliCommand {
 
 /// The program's entry point.
 pub fn main() -> std::process::ExitCode {
-    crate::platform::entry_point::run(|arguments| run(arguments) as u8)
+    updraft_platform::entry_point::run(|arguments| run(arguments) as u8)
 }
 
 /// Runs one command line. The first argument is the program's name.
@@ -248,7 +248,7 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         }
     };
     let mut output = Output::standard(cli.global.json, cli.global.color);
-    let [out, log] = BackgroundWriter::start([Box::new(std::io::stdout()), crate::platform::service::log_writer()]);
+    let [out, log] = BackgroundWriter::start([Box::new(std::io::stdout()), updraft_platform::service::log_writer()]);
     if cli.command.runs_node() {
         output.make_non_blocking(out, log.clone());
     }

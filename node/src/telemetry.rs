@@ -14,14 +14,13 @@ use std::fmt;
 use std::io::Write as _;
 use std::time::Duration;
 
+pub(crate) use background::BackgroundWriter;
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::{ParseError, Targets};
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use updraft_protocol::text::is_printable;
-
-pub(crate) use background::BackgroundWriter;
 
 pub(crate) const FILTER_VARIABLE: &str = "UPDRAFT_LOG";
 

@@ -124,8 +124,9 @@ impl std::fmt::Debug for Bitmap {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     proptest! {
         #[test]

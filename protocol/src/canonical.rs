@@ -197,8 +197,9 @@ impl<'de> Visitor<'de> for StrictVisitor {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn recode(text: &str) -> Option<String> {
         let value = parse(text.as_bytes()).ok()?;

@@ -13,14 +13,13 @@ use ed25519_dalek::Signer as _;
 use ed25519_dalek::pkcs8::spki::der::pem::LineEnding;
 use ed25519_dalek::pkcs8::{DecodePrivateKey as _, EncodePrivateKey as _, KeypairBytes};
 use serde_json::Value;
+pub use signer::{MetadataSigner, SharedSigner, SignerError};
+use verifying::VerifyingKey;
 use zeroize::Zeroizing;
 
 use crate::canonical;
 use crate::digest::Digest;
 use crate::limits::MAX_KEY_ID_BYTES;
-
-pub use signer::{MetadataSigner, SharedSigner, SignerError};
-use verifying::VerifyingKey;
 
 mod low_s;
 mod signer;

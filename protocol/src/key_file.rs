@@ -254,8 +254,9 @@ pub fn parse_public(bytes: &[u8]) -> Result<PublicKey, KeyFileError> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn key() -> SigningKey {
         SigningKey::from_seed([7; 32])

@@ -182,8 +182,9 @@ impl MetaResponse {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn file() -> impl Strategy<Value = MetaFile> {
         let digest = || any::<[u8; 32]>().prop_map(Digest::from);

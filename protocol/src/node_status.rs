@@ -188,8 +188,9 @@ pub struct ClosedGate {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     #[test]
     fn a_label_is_one_short_line() {

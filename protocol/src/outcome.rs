@@ -166,8 +166,9 @@ pub fn truncate_message(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     #[test]
     fn a_message_is_one_line() {

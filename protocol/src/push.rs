@@ -115,13 +115,14 @@ impl PushResponse {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use proptest::prelude::*;
+
     use super::*;
     use crate::limits::{
         MAX_LABEL_BYTES, MAX_META_REQUEST_BYTES, MAX_NAME_BYTES, MAX_PATCHES, MAX_ROLE_NAME_BYTES, MAX_ROLLOUT_STAGES,
         MAX_TARGET_PATH_BYTES,
     };
     use crate::meta::{MetaError, MetaFile, MetaRequest, MetaResponse};
-    use proptest::prelude::*;
 
     pub(crate) fn push() -> impl Strategy<Value = PushRequest> {
         let rollout = proptest::option::of(0_u8..=100);

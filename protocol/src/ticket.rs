@@ -163,8 +163,9 @@ impl FromStr for Ticket {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn sample() -> Ticket {
         Ticket {

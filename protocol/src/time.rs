@@ -93,8 +93,9 @@ crate::json_as_text!(UtcTime);
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     #[test]
     fn only_tufs_form_parses() {

@@ -9,12 +9,15 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tempfile::TempDir;
-use updraft::control::fleet::FleetView;
-use updraft::control::members::TicketRequest;
-use updraft::control::messages::{ApiRequest, ErrorBody, PublishRequest};
-use updraft::control::results::{PublishView, TicketView};
-use updraft::control::views::{InstallState, StatusView};
-use updraft::{NodeConfig, NodeRole, NodeStorage, RunningNode, SubscriptionConfig, descriptors, start};
+use updraft_api::fleet::FleetView;
+use updraft_api::members::TicketRequest;
+use updraft_api::messages::{ApiRequest, ErrorBody, PublishRequest};
+use updraft_api::results::{PublishView, TicketView};
+use updraft_api::views::{InstallState, StatusView};
+use updraft_config::{NodeConfig, NodeRole, SubscriptionConfig};
+use updraft_daemon::runtime::startup::open::NodeStorage;
+use updraft_daemon::runtime::{RunningNode, start};
+use updraft_platform::descriptors;
 use updraft_protocol::names::{Channel, Platform};
 pub use updraft_simulation::product;
 pub use updraft_test_support::{DEADLINE, until_found, until_free};
@@ -185,7 +188,7 @@ impl Cluster {
 
     /// From now on, everybody may fetch without a ticket, and web servers have artifacts as they are.
     pub async fn admit_guests(&self) {
-        call::<Value>(self.seed(), ApiRequest::Guests(updraft::control::members::GuestsRequest::all()))
+        call::<Value>(self.seed(), ApiRequest::Guests(updraft_api::members::GuestsRequest::all()))
             .await
             .expect("a seed says so");
     }

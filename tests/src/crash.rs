@@ -1,4 +1,4 @@
-//! Crash injection: the unchanged program, with a listener on the hook where it emits its steps ([`updraft::steps`]).
+//! Crash injection: the unchanged program, with a listener on the hook where it emits its steps ([`updraft_platform::atomic::steps`]).
 //!
 //! Environment variables control the listener; without them the program is `updraft`. A step counts if it touches the
 //! directory [`WATCH`], or is a transaction of the state database.
@@ -17,7 +17,7 @@ use std::sync::{Mutex, PoisonError};
 
 use rustix::process::{Signal, getpid, kill_process};
 use serde::{Deserialize, Serialize};
-use updraft::steps::{self, DiskStep};
+use updraft_platform::atomic::steps::{self, DiskStep};
 
 use self::fault::DiskFault;
 use self::saves::unsigned;

@@ -4,12 +4,12 @@ use std::fs;
 use std::path::PathBuf;
 
 use serde_json::Value;
-use updraft::NodeStorage;
-use updraft::control::channels::ChannelRequest;
-use updraft::control::messages::ApiRequest;
-use updraft::control::traffic::{LifetimeView, ReleaseTraffic, TrafficTotals};
-use updraft::engine::io::NodeRecord;
-use updraft::engine::publish::policy::{ChannelChange, ChannelSettings, SettingUpdate};
+use updraft_api::channels::ChannelRequest;
+use updraft_api::messages::ApiRequest;
+use updraft_api::traffic::{LifetimeView, ReleaseTraffic, TrafficTotals};
+use updraft_daemon::runtime::startup::open::NodeStorage;
+use updraft_engine::io::NodeRecord;
+use updraft_engine::publish::policy::{ChannelChange, ChannelSettings, SettingUpdate};
 use updraft_protocol::digest::Digest;
 use updraft_protocol::members::DEFAULT_TICKET;
 use updraft_protocol::names::Channel;
@@ -17,10 +17,10 @@ use updraft_protocol::node_status::{ClosedGate, Label, NodeStatus, ProductRecord
 use updraft_protocol::outcome::{InstallOutcome, InstallReport};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
+use updraft_simulation::repository::members::claims;
 
 use crate::cluster::{Cluster, call, product, until_free};
 use crate::now;
-use updraft_simulation::repository::members::claims;
 
 /// The release that most machines run.
 const OLD: &str = "1.0.0";

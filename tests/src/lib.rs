@@ -28,5 +28,5 @@ pub use updraft_test_support::noise;
 
 /// The time, as metadata states it.
 pub fn now() -> UtcTime {
-    updraft::wall_clock()
+    updraft_daemon::runtime::startup::open::wall_clock()
 }

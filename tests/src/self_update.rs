@@ -7,9 +7,9 @@ use std::process::Command;
 use std::time::Instant;
 
 use serde::de::DeserializeOwned;
-use updraft::control::client::ApiClient;
-use updraft::control::messages::ApiRequest;
-use updraft::control::views::StatusView;
+use updraft_api::client::ApiClient;
+use updraft_api::messages::ApiRequest;
+use updraft_api::views::StatusView;
 
 use crate::process::{DEADLINE, NodeProcess, TestProgram, write};
 

@@ -1,40 +1,14 @@
-//! The allowed dependencies between modules, checked in the source itself.
+//! The rules of the architecture that Cargo cannot enforce, checked in the source itself.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-const SOURCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src");
+const NODE: &str = env!("CARGO_MANIFEST_DIR");
 const ENGINE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/engine/src");
 
 /// The folders of the engine. Each may import only those before it.
 const FOLDERS: [&str; 10] =
     ["io", "legacy", "metadata", "peers", "transfer", "install", "publish", "fleet", "failover", "engine"];
-
-/// The shells. Each applies effects and depends on no other. `runtime` connects them, and `cli` is above it.
-const SHELLS: [&str; 13] = [
-    "archive",
-    "containers",
-    "control",
-    "gateway",
-    "installer",
-    "mirror",
-    "notifier",
-    "port_mapping",
-    "publisher",
-    "store",
-    "swarm",
-    "telemetry",
-    "web_seeds",
-];
-
-/// Dependencies that a shell may have besides the engine's types and the shared modules.
-const ALLOWED: [(&str, &str); 3] = [
-    // The installer unpacks archives, and the publisher packs them.
-    ("installer", "archive"),
-    ("publisher", "archive"),
-    // A publication puts its artifact into the store.
-    ("publisher", "store"),
-];
 
 fn rust_files(path: &Path) -> Vec<PathBuf> {
     if path.is_file() {
@@ -48,11 +22,14 @@ fn rust_files(path: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
-/// The lines of code of a module, its tests and comments left out.
-fn code(module: &str) -> Vec<(PathBuf, String)> {
-    code_in(Path::new(SOURCE), module)
+/// The source directories of the program, of the crates beside it, and of the protocol.
+fn source_roots() -> Vec<PathBuf> {
+    let crates = fs::read_dir(NODE).expect("readable").flatten().map(|entry| entry.path());
+    let others = ["", "../protocol", "../protocol/delta"].map(|path| Path::new(NODE).join(path));
+    crates.chain(others).map(|path| path.join("src")).filter(|path| path.is_dir()).collect()
 }
 
+/// The lines of code of a module, its tests and comments left out.
 fn code_in(root: &Path, module: &str) -> Vec<(PathBuf, String)> {
     let file = root.join(format!("{module}.rs"));
     let folder = root.join(module);
@@ -60,7 +37,7 @@ fn code_in(root: &Path, module: &str) -> Vec<(PathBuf, String)> {
     for path in rust_files(&file).into_iter().chain(rust_files(&folder)) {
         let inside = path.strip_prefix(root).expect("below it");
         let is_test = inside.components().any(|part| part.as_os_str() == "tests") || path.ends_with("tests.rs");
-        if is_test {
+        if is_test || path.ends_with("test_util.rs") {
             continue;
         }
         let text = fs::read_to_string(&path).expect("readable");
@@ -72,27 +49,6 @@ fn code_in(root: &Path, module: &str) -> Vec<(PathBuf, String)> {
         );
     }
     lines
-}
-
-fn mentions(module: &str, what: &str) -> Vec<String> {
-    code(module)
-        .into_iter()
-        .filter(|(_, line)| line.contains(what))
-        .map(|(path, line)| format!("{}: {}", path.display(), line.trim()))
-        .collect()
-}
-
-#[test]
-fn shells_do_not_know_each_other() {
-    for shell in SHELLS {
-        assert!(!code(shell).is_empty(), "{shell} has moved: this test looks at nothing");
-        for other in SHELLS.iter().chain(&["runtime", "doctor", "cli"]).filter(|other| **other != shell) {
-            if ALLOWED.contains(&(shell, other)) {
-                continue;
-            }
-            assert_eq!(mentions(shell, &format!("crate::{other}")), Vec::<String>::new(), "{shell} knows {other}");
-        }
-    }
 }
 
 /// The folders that a line imports from. `depth`: how many modules the file is below the root of the crate.
@@ -130,15 +86,6 @@ fn imports_of_the_engine_are_recognised() {
     assert!(imported_folders("use super::catalog::CatalogView;", 2).is_empty());
 }
 
-#[test]
-fn libp2p_appears_only_in_the_network_shell() {
-    let modules =
-        SHELLS.iter().chain(&["runtime", "doctor", "cli", "config", "common"]).filter(|module| **module != "swarm");
-    for module in modules {
-        assert_eq!(mentions(module, "libp2p::"), Vec::<String>::new(), "{module} names libp2p");
-    }
-}
-
 /// Words by which code names an operating system.
 const SYSTEMS: [&str; 21] = [
     "std::os::",
@@ -167,12 +114,9 @@ const SYSTEMS: [&str; 21] = [
 #[test]
 fn only_the_platform_names_an_operating_system() {
     let names_one = |(_, line): &(PathBuf, String)| SYSTEMS.iter().any(|name| line.contains(name));
-    let protocol = concat!(env!("CARGO_MANIFEST_DIR"), "/../protocol/src");
-    let delta = concat!(env!("CARGO_MANIFEST_DIR"), "/../protocol/delta/src");
-    let lines = [SOURCE, ENGINE, protocol, delta].into_iter().flat_map(|root| code_in(Path::new(root), ""));
-    // `platform.rs` says which of them is compiled.
-    let platform = ["platform.rs", "platform/target.rs", "platform/unix", "platform/windows"]
-        .map(|place| format!("{SOURCE}/{place}"));
+    let lines = source_roots().into_iter().flat_map(|root| code_in(&root, ""));
+    // `lib.rs` says which of them is compiled.
+    let platform = ["lib.rs", "target.rs", "unix", "windows"].map(|path| format!("{NODE}/platform/src/{path}"));
     let (inside, outside): (Vec<_>, Vec<_>) = lines
         .filter(names_one)
         .partition(|(path, _)| platform.iter().any(|place| path.to_string_lossy().starts_with(place)));
@@ -182,19 +126,10 @@ fn only_the_platform_names_an_operating_system() {
 
 #[test]
 fn only_the_legacy_module_of_a_crate_names_the_first_version() {
-    let protocol = concat!(env!("CARGO_MANIFEST_DIR"), "/../protocol/src");
-    for root in [SOURCE, ENGINE, protocol].map(Path::new) {
+    for root in &source_roots() {
         let legacy = code_in(root, "legacy");
-        assert!(!legacy.is_empty(), "the module has moved in {}: this test looks at nothing", root.display());
         let is_stray = |found: &(PathBuf, String)| found.1.contains("0.1.0") && !legacy.contains(found);
         assert_eq!(code_in(root, "").into_iter().filter(is_stray).collect::<Vec<_>>(), []);
-    }
-}
-
-#[test]
-fn only_the_command_line_knows_the_command_line() {
-    for module in ["runtime", "doctor", "config", "common"] {
-        assert_eq!(mentions(module, "crate::cli"), Vec::<String>::new(), "{module} knows the command line");
     }
 }
 
@@ -209,23 +144,15 @@ fn modules_of(file: &Path) -> Vec<String> {
 fn the_architecture_page_lists_every_module() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let page = fs::read_to_string(root.join("docs/architecture.md")).expect("readable");
-    let mut files: Vec<PathBuf> =
-        ["protocol/src/lib.rs", "node/engine/src/lib.rs", "node/src/lib.rs"].map(|file| root.join(file)).into();
-    files.push(root.join("node/src/common.rs"));
-    for parent in ["node/src/runtime", "node/engine/src/engine"].map(|parent| root.join(parent)) {
+    let mut files: Vec<PathBuf> = ["protocol", "node", "node/engine", "node/network", "node/daemon"]
+        .map(|path| root.join(path).join("src/lib.rs"))
+        .into();
+    for parent in ["node/daemon/src/runtime", "node/engine/src/engine"].map(|parent| root.join(parent)) {
         let file = parent.with_extension("rs");
         files.extend(modules_of(&file).iter().map(|subject| parent.join(format!("{subject}.rs"))).chain([file]));
     }
     let modules: Vec<String> = files.iter().flat_map(|file| modules_of(file)).collect();
-    assert!(modules.len() > 100, "{modules:?}: this test looks at too little");
+    assert!(modules.len() > 80, "{modules:?}: this test looks at too little");
     let missing: Vec<&String> = modules.iter().filter(|name| !page.contains(&format!("`{name}`"))).collect();
     assert!(missing.is_empty(), "docs/architecture.md does not list {missing:?}");
-}
-
-#[test]
-fn common_code_imports_no_shell_but_archive() {
-    // A request to publish takes the range of compression levels from `archive`.
-    for other in SHELLS.iter().chain(&["runtime", "doctor", "cli"]).filter(|other| **other != "archive") {
-        assert_eq!(mentions("common", &format!("crate::{other}")), Vec::<String>::new(), "common knows {other}");
-    }
 }

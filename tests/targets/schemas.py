@@ -61,7 +61,7 @@ def main():
                 check_call(request, body, response)
                 calls += 1
     assert calls > 10, f"{calls} calls: this test looks at too little"
-    for name, sample in json.loads((ROOT / "node/src/control/tests/samples.json").read_text()).items():
+    for name, sample in json.loads((ROOT / "node/api/src/tests/samples.json").read_text()).items():
         check({"$ref": f"#/components/schemas/{name}"}, sample)
 
     # A block without a table's heading may show a part of a subscription or of a [[notify]].

@@ -40,17 +40,16 @@ use updraft_protocol::release::Release;
 
 use self::attempt::{AttemptState, InstallAttempt};
 use self::backoff::{QuarantineEntry, StepBackoff};
+pub use self::hold::{Holds, MAX_HELD_VERSIONS};
+pub use self::operator::{OperatorRequest, RequestResult};
 use self::plan::{Assignment, GateName, InstallCause, Plan, Predecessor};
+pub(crate) use self::planning::PlanContext;
+pub use self::recovery::Recovered;
+pub use self::shared::{InvalidSharedPath, Shared, SharedPath};
 use crate::io::{
     ActivationSettings, AttemptOutcome, Effect, EventKind, InstallEffect, InstallState, InstalledRelease, JournalEntry,
     NodeEvent,
 };
-
-pub use self::hold::{Holds, MAX_HELD_VERSIONS};
-pub use self::operator::{OperatorRequest, RequestResult};
-pub(crate) use self::planning::PlanContext;
-pub use self::recovery::Recovered;
-pub use self::shared::{InvalidSharedPath, Shared, SharedPath};
 
 /// Maximum number of command outputs that are reported for one attempt. Bounds the events of a chatty health check.
 const MAX_OUTPUTS: u32 = 64;

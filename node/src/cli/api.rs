@@ -6,22 +6,22 @@ use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use updraft_api::client::{ApiClient, ClientError, decode};
+use updraft_api::messages::{ApiRequest, ResponseLine};
+use updraft_config::ConfigLayer;
+use updraft_config::bucket::BucketOrOff;
+use updraft_daemon::runtime::{RecoveryReport, RunningNode, start_offline};
+use updraft_engine::io::Actor;
+use updraft_platform::access;
 use updraft_protocol::key::SharedSigner;
 use updraft_protocol::time::UtcTime;
+use updraft_publisher::keys::PassphraseProvider;
 
 use super::GlobalArgs;
 use super::error::CommandError;
 use super::output::Output;
 use super::progress::ProgressDisplay;
 use super::run_node::block_on;
-use crate::config::bucket::BucketOrOff;
-use crate::config::{self, ConfigLayer};
-use crate::control::client::{ApiClient, ClientError, decode};
-use crate::control::messages::{ApiRequest, ResponseLine};
-use crate::engine::io::Actor;
-use crate::platform::access;
-use crate::publisher::keys::PassphraseProvider;
-use crate::runtime::{RecoveryReport, RunningNode, start_offline};
 
 /// The access to a publisher's keys that only a node in the command's own process gets.
 #[derive(Debug)]
@@ -105,7 +105,7 @@ pub(super) fn call_offline(
     output: &mut Output,
 ) -> Result<Value, CommandError> {
     let flags = ConfigLayer { data_dir: Some(data_dir.to_owned()), ..ConfigLayer::default() };
-    let config = config::load(flags)?.config;
+    let config = updraft_config::load(flags)?.config;
     // Asked here, because root then becomes the directory's owner.
     let actor = Actor { user: access::invoking_user(), ..Actor::default() };
     access::as_owner(data_dir, || {
@@ -123,7 +123,8 @@ pub(super) fn call_offline(
 pub(super) fn recover(data_dir: &Path, since: UtcTime) -> Result<RecoveryReport, CommandError> {
     let (data_dir, bucket) = (data_dir.to_owned(), Some(BucketOrOff(None)));
     let config =
-        config::load(ConfigLayer { data_dir: Some(data_dir.clone()), bucket, ..ConfigLayer::default() })?.config;
+        updraft_config::load(ConfigLayer { data_dir: Some(data_dir.clone()), bucket, ..ConfigLayer::default() })?
+            .config;
     access::as_owner(&data_dir, || {
         block_on(async {
             let node = start_offline(config).await?;

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
+use updraft_platform::access;
+use updraft_platform::bounded;
 use updraft_protocol::limits::MAX_ATTRIBUTES_BYTES;
 
 use super::CommandError;
-use crate::common::bounded;
-use crate::platform::access;
 
 /// Key of the attribute that holds the signature for Tauri's updater.
 const TAURI_SIGNATURE: &str = "tauri.signature";

@@ -8,24 +8,24 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
+use updraft_api::messages::ApiRequest;
+use updraft_api::results::{AppliedRole, ApplyView};
+use updraft_api::views::Schema;
+use updraft_daemon::runtime::publishing::ceremony as runtime;
+use updraft_daemon::runtime::startup::inspect;
+use updraft_daemon::runtime::startup::open::wall_clock;
+use updraft_platform::access;
+use updraft_platform::atomic;
+use updraft_platform::file::set_mode;
 use updraft_protocol::key::PublicKey;
 use updraft_protocol::tuf::{Ceremony, CeremonyChange, CeremonyError, Quorum, RoleName};
+use updraft_publisher::ceremony::{self, ChangeError, TrustChange};
+use updraft_publisher::keys::{self, KeyStore, KeysError};
 
 use super::output::{Painter, Style, printable, shell_quote};
 use super::passphrase::PassphraseFlags;
 use super::signer::SignerFlags;
 use super::{CommandError, ExitCode, GlobalArgs, Output, absolute, api};
-use crate::common::atomic;
-use crate::control::messages::ApiRequest;
-use crate::control::results::{AppliedRole, ApplyView};
-use crate::control::views::Schema;
-use crate::platform::access;
-use crate::platform::file::set_mode;
-use crate::publisher::ceremony::{self, ChangeError, TrustChange};
-use crate::publisher::keys::{self, KeyStore, KeysError};
-use crate::runtime::publishing::ceremony as runtime;
-use crate::runtime::startup::inspect;
-use crate::runtime::startup::open::wall_clock;
 
 mod draft;
 

@@ -6,18 +6,18 @@ use std::fmt;
 use clap::builder::BoolishValueParser;
 use clap::{Args, Subcommand};
 use semver::Version;
+use updraft_api::channels::{ChannelChangeView, ChannelRequest, ChannelsView};
+use updraft_api::fleet::parse_variant;
+use updraft_api::messages::ApiRequest;
+use updraft_daemon::legacy;
+use updraft_daemon::runtime::startup::open::wall_clock;
+use updraft_engine::publish::policy::{ChannelChange, ChannelSettings, SettingUpdate};
 use updraft_protocol::names::{Channel, Product, parse_version};
 use updraft_protocol::rollout::{AdvanceMode, InvalidRollingGroup, MachineSelector, RollingGroup, RolloutSchedule};
 use updraft_protocol::units::parse_duration;
 
 use self::render::{change_lines, render, render_change, stranded};
 use super::{CommandError, ExitCode, GlobalArgs, Output, api};
-use crate::control::channels::{ChannelChangeView, ChannelRequest, ChannelsView};
-use crate::control::fleet::parse_variant;
-use crate::control::messages::ApiRequest;
-use crate::engine::publish::policy::{ChannelChange, ChannelSettings, SettingUpdate};
-use crate::legacy;
-use crate::runtime::startup::open::wall_clock;
 
 mod render;
 pub(super) mod wait;

@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use clap::{Args, ValueEnum};
 use serde_json::json;
 use tempfile::TempDir;
+use updraft_api::messages::PublishRequest;
+use updraft_installer::containers::{Application, ContainersError};
+use updraft_platform::containers as system;
 use updraft_protocol::names::{Platform, Product, normalise_platform};
+use updraft_publisher::compose::{BundleError, ComposeSource};
 
 use super::{CommandError, ExitCode, Output, absolute};
-use crate::containers::{Application, ContainersError};
-use crate::control::messages::PublishRequest;
-use crate::platform::containers as system;
-use crate::publisher::compose::{BundleError, ComposeSource};
 
 /// The flags of `updraft publish` that take the place of its path.
 #[derive(Debug, Args)]
@@ -70,7 +70,7 @@ impl BundleFlags {
             Some(PathBuf::from("/var/tmp")).filter(|path| path.is_dir() && std::env::var_os("TMPDIR").is_none());
         let parent = on_disk.unwrap_or_else(std::env::temp_dir);
         let scratch = tempfile::tempdir_in(&parent).map_err(|error| CommandError::cannot_write(&parent, &error))?;
-        crate::platform::file::create_private_dirs(&scratch.path().join("private"))
+        updraft_platform::file::create_private_dirs(&scratch.path().join("private"))
             .map_err(|error| CommandError::cannot_write(&parent, &error))?;
         let arch = architecture(&request.platform)?.to_owned();
         request.path = scratch.path().join("private/release");

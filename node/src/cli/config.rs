@@ -6,11 +6,11 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::{Value, json};
+use updraft_api::views::Schema;
+use updraft_config::{CONFIG_NAME, ConfigLayer, EffectiveConfig, NodeRole, SettingSource, SettingView};
+use updraft_daemon::runtime::startup::inspect;
 
 use super::{CommandError, ExitCode, GlobalArgs, Output};
-use crate::config::{self, CONFIG_NAME, ConfigLayer, EffectiveConfig, NodeRole, SettingSource, SettingView};
-use crate::control::views::Schema;
-use crate::runtime::startup::inspect;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
@@ -44,13 +44,15 @@ pub(crate) fn run(command: ConfigCommand, global: &GlobalArgs, output: &mut Outp
     match command {
         ConfigCommand::Show(args) => {
             let args = *args;
-            let effective = config::load(ConfigLayer { role: args.role, default_role, ..global.settings(args.node)? })?;
+            let effective =
+                updraft_config::load(ConfigLayer { role: args.role, default_role, ..global.settings(args.node)? })?;
             let view = ConfigView { schema: Schema, file: &effective.file, values: &effective.values };
             output.print(&view, |_, _| render(&effective))?;
             output.warn_all(&effective.warnings);
         }
         ConfigCommand::Check => {
-            let mut effective = config::load(ConfigLayer { default_role, ..global.settings(ConfigLayer::default())? })?;
+            let mut effective =
+                updraft_config::load(ConfigLayer { default_role, ..global.settings(ConfigLayer::default())? })?;
             effective.warnings.extend(inspect::faulty_subscriptions(&effective.config));
             let EffectiveConfig { config, file, warnings, .. } = &effective;
             let view = json!({ "schema": 1, "file": file, "valid": true, "warnings": warnings });
@@ -108,12 +110,13 @@ fn toml(value: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
+    use updraft_config::SubscriptionConfig;
+    use updraft_config::text::{EgressBudget, ListenAddress, RateLimit};
+
     use super::*;
-    use crate::config::SubscriptionConfig;
-    use crate::config::text::{EgressBudget, ListenAddress, RateLimit};
 
     fn effective() -> EffectiveConfig {
-        config::load(ConfigLayer {
+        updraft_config::load(ConfigLayer {
             data_dir: Some("/nonexistent/updraft".into()),
             listen: Some(vec![ListenAddress("/ip4/127.0.0.1/tcp/1".to_owned())]),
             platform: Some("linux-x86_64".parse().expect("a name")),
@@ -166,7 +169,7 @@ product = \"kiosk\"
         let dir = tempfile::tempdir().expect("a directory");
         std::fs::write(dir.path().join(CONFIG_NAME), render(&effective())).expect("writes");
         let flags = ConfigLayer { data_dir: Some(dir.path().to_owned()), ..ConfigLayer::default() };
-        let read = config::load(flags).expect("valid").config;
+        let read = updraft_config::load(flags).expect("valid").config;
         let mut shown = effective().config;
         shown.data_dir = dir.path().to_owned();
         assert_eq!(read, shown);
@@ -178,7 +181,7 @@ product = \"kiosk\"
         let text = "[[subscriptions]]\nproduct = \"editor\"\ndirectory = \"/opt/editor\"\nactivate = [\"/bin/start\", \"a \\\"b\\\"\"]\nmax_attempts = 5\nhealth = { http = \"http://[::1]:8080/\", probation = \"5m\" }\n\n[[subscriptions]]\nproduct = \"kiosk\"\ndirectory = \"/opt/kiosk\"\nrestart = \"kiosk\"\n";
         let load = |text: &str| {
             std::fs::write(dir.path().join(CONFIG_NAME), text).expect("writes");
-            config::load(ConfigLayer { data_dir: Some(dir.path().to_owned()), ..ConfigLayer::default() })
+            updraft_config::load(ConfigLayer { data_dir: Some(dir.path().to_owned()), ..ConfigLayer::default() })
                 .expect("valid")
         };
         let first = load(text);
@@ -194,7 +197,7 @@ product = \"kiosk\"
         let text = "time_zone = \"+01:00\"\n\n[[limit_windows]]\ndays = \"mon-fri\"\nfrom = \"22:00\"\nto = \"06:00\"\nupload = \"0\"\n\n[[maintenance_windows]]\nfrom = \"02:00\"\nto = \"04:00\"\n";
         let load = |text: &str| {
             std::fs::write(dir.path().join(CONFIG_NAME), text).expect("writes");
-            config::load(ConfigLayer { data_dir: Some(dir.path().to_owned()), ..ConfigLayer::default() })
+            updraft_config::load(ConfigLayer { data_dir: Some(dir.path().to_owned()), ..ConfigLayer::default() })
                 .expect("valid")
         };
         let first = load(text);

@@ -13,13 +13,12 @@ use serde::Serialize;
 use tokio::net::TcpListener;
 use tokio::sync::{Mutex, watch};
 use tokio_util::sync::CancellationToken;
+use updraft_api::messages::ApiRequest;
+use updraft_api::views::Schema;
+use updraft_platform::tasks::spawn;
 
 use super::run_node::{block_on, listen_for_stop};
 use super::{CommandError, ExitCode, GlobalArgs, Output, api};
-use crate::common::tasks::spawn;
-use crate::control::messages::ApiRequest;
-use crate::control::views::Schema;
-use crate::gateway;
 
 mod auth;
 mod page;
@@ -117,7 +116,7 @@ impl DashboardServer {
         let listener = TcpListener::bind(address).await.map_err(listen_error)?;
         let address = listener.local_addr().map_err(listen_error)?;
         let (codes, stop) = (dashboard.auth.codes(), CancellationToken::new());
-        spawn(gateway::accept(listener, server::routes(Arc::new(dashboard)), stop.clone()));
+        spawn(updraft_gateway::accept(listener, server::routes(Arc::new(dashboard)), stop.clone()));
         Ok(Self { address, codes, stop })
     }
 

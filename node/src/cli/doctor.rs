@@ -4,11 +4,11 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 
 use clap::Args;
+use updraft_daemon::doctor::{DoctorView, Severity, examine, report};
+use updraft_daemon::runtime::startup::inspect;
 
 use super::output::{Painter, Style, printable};
 use super::{CommandError, ExitCode, GlobalArgs, Output};
-use crate::doctor::{DoctorView, Severity, examine, report};
-use crate::runtime::startup::inspect;
 
 #[derive(Debug, Args)]
 pub(crate) struct DoctorArgs {
@@ -22,7 +22,7 @@ pub(crate) fn run(args: &DoctorArgs, global: &GlobalArgs, output: &mut Output) -
     let data_dir = global.data_dir()?;
     let view = examine(&data_dir);
     if let Some(path) = &args.report {
-        let text = format!("{:#}\n", report::collect(&data_dir, inspect::role(&data_dir), &view));
+        let text = format!("{:#}\n", report::collect(&data_dir, inspect::role(&data_dir), &view, crate::VERSION));
         std::fs::write(path, text).map_err(|error| CommandError::cannot_write(path, &error))?;
         output.note(format_args!(
             "wrote {}; it names machines and addresses: read it before you send it",

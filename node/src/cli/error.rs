@@ -4,13 +4,13 @@ use std::fmt;
 use std::io;
 use std::path::Path;
 
-use crate::config::ConfigError;
-use crate::control::client::ClientError;
-use crate::control::messages::{ErrorBody, ErrorCode};
-use crate::platform::{access, machine, network};
-use crate::runtime::StartError;
-use crate::runtime::startup::open::OpenError;
-use crate::swarm::SwarmError;
+use updraft_api::client::ClientError;
+use updraft_api::messages::{ErrorBody, ErrorCode};
+use updraft_config::ConfigError;
+use updraft_daemon::runtime::StartError;
+use updraft_daemon::runtime::startup::open::OpenError;
+use updraft_network::swarm::SwarmError;
+use updraft_platform::{access, machine, network};
 
 /// The program's exit codes: a contract with scripts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -4,11 +4,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
+use updraft_api::client::{ApiClient, ClientError};
+use updraft_api::messages::{ApiRequest, EventView, ResponseLine};
 
 use super::output::{Style, printable};
 use super::{CommandError, ExitCode, GlobalArgs, Output};
-use crate::control::client::{ApiClient, ClientError};
-use crate::control::messages::{ApiRequest, EventView, ResponseLine};
 
 /// Interval between attempts to reconnect to a stopped node.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(500);

@@ -3,16 +3,16 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use updraft_api::failover::FailoverView;
+use updraft_config::bucket::{BucketAddress, BucketOrOff};
+use updraft_config::{ConfigLayer, NodeConfig};
+use updraft_daemon::runtime::StartError;
+use updraft_daemon::runtime::failover::{import_key, take_over};
+use updraft_platform::bounded;
 use zeroize::Zeroizing;
 
 use super::output::{Painter, Style, printable};
 use super::{CommandError, Output};
-use crate::common::bounded;
-use crate::config::bucket::{BucketAddress, BucketOrOff};
-use crate::config::{ConfigLayer, NodeConfig};
-use crate::control::failover::FailoverView;
-use crate::runtime::StartError;
-use crate::runtime::failover::{import_key, take_over};
 
 /// Maximum size of the bucket key file.
 const MAX_KEY_BYTES: u64 = 1_024;

@@ -3,17 +3,17 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use updraft_api::client::{ApiClient, decode};
+use updraft_api::messages::ApiRequest;
+use updraft_api::results::FetchView;
+use updraft_platform::access;
+use updraft_platform::atomic::{persist, with_temp_name};
+use updraft_platform::file::{create_new, set_mode};
 use updraft_protocol::names::Platform;
 use updraft_protocol::units::bytes;
 
 use super::release_spec::ReleaseSpec;
 use super::{CommandError, ExitCode, GlobalArgs, Output, absolute, api};
-use crate::common::atomic::{persist, with_temp_name};
-use crate::control::client::{ApiClient, decode};
-use crate::control::messages::ApiRequest;
-use crate::control::results::FetchView;
-use crate::platform::access;
-use crate::platform::file::{create_new, set_mode};
 
 #[derive(Debug, Args)]
 pub(crate) struct FetchArgs {

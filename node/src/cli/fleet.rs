@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 use clap::Args;
+use updraft_api::fleet::{
+    FleetNode, FleetProduct, FleetRequest, FleetView, GateName, MachineState, MachineStatus, OpenedBy,
+};
+use updraft_api::messages::ApiRequest;
+use updraft_config::NodeRole;
 use updraft_protocol::node_status::Label;
 
 use super::output::{Painter, Style, printable};
 use super::table::{Cell, Table};
 use super::{CommandError, ExitCode, GlobalArgs, Output, api};
-use crate::config::NodeRole;
-use crate::control::fleet::{
-    FleetNode, FleetProduct, FleetRequest, FleetView, GateName, MachineState, MachineStatus, OpenedBy,
-};
-use crate::control::messages::ApiRequest;
 
 mod machine;
 
@@ -210,10 +210,10 @@ fn product_cells(product: &FleetProduct, node: &FleetNode) -> Vec<Cell> {
 
 #[cfg(test)]
 mod tests {
+    use updraft_api::test_util::sample_fleet;
     use updraft_protocol::peer::PeerId;
 
     use super::*;
-    use crate::control::tests::sample_fleet;
 
     #[test]
     fn the_numbers_of_all_machines_are_not_shown_above_some_of_them() {

@@ -1,14 +1,14 @@
 //! `updraft gc`: removes unneeded files, and shows why the others are kept.
 
 use clap::Args;
+use updraft_api::gc::{DiskView, GcArtifact, GcTree, GcView};
+use updraft_api::messages::ApiRequest;
 use updraft_protocol::names::{Platform, Product};
 use updraft_protocol::units::bytes;
 
 use super::output::{Painter, Style};
 use super::table::{Cell, Table};
 use super::{CommandError, ExitCode, GlobalArgs, Output, api};
-use crate::control::gc::{DiskView, GcArtifact, GcTree, GcView};
-use crate::control::messages::ApiRequest;
 
 #[derive(Debug, Args)]
 pub(crate) struct GcArgs {
@@ -85,9 +85,10 @@ fn summary(view: &GcView) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::control::views::Schema;
+    use updraft_api::views::Schema;
     use updraft_protocol::digest::Digest;
+
+    use super::*;
 
     fn view(dry_run: bool) -> GcView {
         let artifact = |version: Option<&str>, goes: bool, reason: &str| GcArtifact {

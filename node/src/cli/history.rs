@@ -1,13 +1,13 @@
 //! `updraft history`: the node's history, newest first.
 
 use clap::Args;
+use updraft_api::messages::ApiRequest;
+use updraft_api::views::HistoryView;
 use updraft_protocol::names::Product;
 
 use super::output::{Painter, Style};
 use super::table::{Cell, Table};
 use super::{CommandError, ExitCode, GlobalArgs, Output, api};
-use crate::control::messages::ApiRequest;
-use crate::control::views::HistoryView;
 
 #[derive(Debug, Args)]
 pub(crate) struct HistoryArgs {

@@ -5,16 +5,16 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use serde::Serialize;
+use updraft_api::members::GuestsRequest;
+use updraft_api::messages::ApiRequest;
+use updraft_api::views::Schema;
+use updraft_daemon::runtime::startup::inspect;
+use updraft_daemon::runtime::startup::open::NodeStorage;
+use updraft_platform::access;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::names::Product;
 
 use super::{CommandError, ExitCode, GlobalArgs, Output, api};
-use crate::control::members::GuestsRequest;
-use crate::control::messages::ApiRequest;
-use crate::control::views::Schema;
-use crate::platform::access;
-use crate::runtime::startup::inspect;
-use crate::runtime::startup::open::NodeStorage;
 
 #[derive(Debug, Args)]
 pub(crate) struct InitArgs {

@@ -4,13 +4,13 @@ use std::fmt::Write as _;
 
 use clap::Args;
 use semver::Version;
+use updraft_api::messages::ApiRequest;
+use updraft_api::results::{HoldView, InstallView, VerifyRow, VerifyView};
 use updraft_protocol::names::{Product, parse_version};
 
 use super::channel::{ChannelSpec, parse_spec};
 use super::release_spec::ReleaseSpec;
 use super::{CommandError, ExitCode, GlobalArgs, Output, api};
-use crate::control::messages::ApiRequest;
-use crate::control::results::{HoldView, InstallView, VerifyRow, VerifyView};
 
 #[derive(Debug, Args)]
 pub(crate) struct InstallArgs {
@@ -175,9 +175,10 @@ fn render_verify(view: &VerifyView) -> String {
 
 #[cfg(test)]
 mod tests {
+    use updraft_api::results::HoldRow;
+    use updraft_api::views::Schema;
+
     use super::*;
-    use crate::control::results::HoldRow;
-    use crate::control::views::Schema;
 
     #[test]
     fn unhold_prints_its_effect() {

@@ -4,18 +4,18 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
+use updraft_api::views::Schema;
+use updraft_daemon::runtime::startup::inspect;
+use updraft_engine::publish::draft::is_online;
+use updraft_platform::access;
 use updraft_protocol::key::KeyId;
 use updraft_protocol::tuf::{RoleName, TrustedMetadata};
+use updraft_publisher::keys::{KeyEntry, KeysError, short_id};
 
 use super::ceremony::KeysFlags;
 use super::output::{Painter, Style, printable, shell_quote};
 use super::table::{Cell, Table};
 use super::{CommandError, ExitCode, GlobalArgs, Output, absolute, passphrase};
-use crate::control::views::Schema;
-use crate::engine::publish::draft::is_online;
-use crate::platform::access;
-use crate::publisher::keys::{KeyEntry, KeysError, short_id};
-use crate::runtime::startup::inspect;
 
 mod rotate;
 

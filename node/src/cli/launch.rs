@@ -21,19 +21,19 @@ use clap::Args;
 use serde::de::IgnoredAny;
 use tokio::process::{Child, Command};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+use updraft_api::client::{ApiClient, ClientError, ResponseStream};
+use updraft_api::messages::{ApiRequest, ErrorCode};
+use updraft_config::{INSTALL_DIR_ENV, PACKAGE_VERSION_ENV};
+use updraft_engine::io::InstalledRelease;
+use updraft_installer::InstallDir;
+use updraft_installer::launch_record::{LaunchRecord, RECORD_NAME};
+use updraft_platform::atomic;
+use updraft_platform::process::{self, own_executable};
+use updraft_platform::tasks::blocking;
+use updraft_platform::{link, service, signals};
 
 use super::run_node::{block_on, cannot_listen, listen_for_stop};
 use super::{CommandError, ExitCode, GlobalArgs, Output, absolute};
-use crate::common::atomic;
-use crate::common::tasks::blocking;
-use crate::config::{INSTALL_DIR_ENV, PACKAGE_VERSION_ENV};
-use crate::control::client::{ApiClient, ClientError, ResponseStream};
-use crate::control::messages::{ApiRequest, ErrorCode};
-use crate::engine::io::InstalledRelease;
-use crate::installer::InstallDir;
-use crate::installer::launch_record::{LaunchRecord, RECORD_NAME};
-use crate::platform::process::{self, own_executable};
-use crate::platform::{link, service, signals};
 
 /// The version of the launcher, which no self-update changes.
 const PACKAGE_VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -383,7 +383,7 @@ mod tests {
         let (file, link) = (scratch.path().join(".updraft-tmp-1-1"), scratch.path().join(".updraft-tmp-2-1"));
         fs::write(&file, b"{").expect("writable");
         fs::write(scratch.path().join(RECORD_NAME), b"{}").expect("writable");
-        crate::platform::file::symlink("releases/1", &link).expect("writable");
+        updraft_platform::file::symlink("releases/1", &link).expect("writable");
         remove_temp_files(scratch.path());
         assert!(!file.exists() && fs::symlink_metadata(&link).is_ok() && scratch.path().join(RECORD_NAME).exists());
     }

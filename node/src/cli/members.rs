@@ -1,16 +1,16 @@
 //! `updraft ticket`, `token`, `guests` and `revoke`: enrolment and revocation.
 
 use clap::{Args, Subcommand};
+use updraft_api::members::{GuestsRequest, RevokeRequest, TicketChangeRequest, TicketRequest, TokenRequest};
+use updraft_api::messages::ApiRequest;
+use updraft_api::register::TicketsView;
+use updraft_api::results::{ClosedTicket, GuestsView, RevokeView, TicketView, TokenView};
+use updraft_daemon::legacy;
 
 use super::output::{Painter, printable};
 use super::publisher::open_key;
 use super::table::{Cell, Table};
 use super::{CommandError, ExitCode, GlobalArgs, Output, absolute, api};
-use crate::control::members::{GuestsRequest, RevokeRequest, TicketChangeRequest, TicketRequest, TokenRequest};
-use crate::control::messages::ApiRequest;
-use crate::control::register::TicketsView;
-use crate::control::results::{ClosedTicket, GuestsView, RevokeView, TicketView, TokenView};
-use crate::legacy;
 
 /// Maximum number of revoked machines that are listed by name.
 const MAX_LISTED: usize = 10;

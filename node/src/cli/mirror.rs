@@ -11,24 +11,24 @@ use clap::Args;
 use futures::future::BoxFuture;
 use futures::{StreamExt as _, stream};
 use serde::Serialize;
+use updraft_api::client::{ApiClient, ClientError};
+use updraft_api::members::TicketRequest;
+use updraft_api::messages::{ApiRequest, ProgressPhase, RequestProgress};
+use updraft_api::results::TicketView;
+use updraft_api::views::Schema;
+use updraft_config::bucket::BucketAddress;
+use updraft_platform::tasks::blocking;
 use updraft_protocol::limits::MAX_TICKET_CHARS;
 use updraft_protocol::names::Product;
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::units::bytes;
+use updraft_publisher::mirror::bucket::Bucket;
+use updraft_publisher::mirror::directory::MirrorDirectory;
+use updraft_publisher::mirror::{self, ByteStream, MirrorFilter, MirrorReport, MirrorSource, MirrorTarget};
 
 use super::progress::ProgressDisplay;
 use super::run_node::block_on;
 use super::{CommandError, ExitCode, GlobalArgs, Output, api};
-use crate::common::tasks::blocking;
-use crate::config::bucket::BucketAddress;
-use crate::control::client::{ApiClient, ClientError};
-use crate::control::members::TicketRequest;
-use crate::control::messages::{ApiRequest, ProgressPhase, RequestProgress};
-use crate::control::results::TicketView;
-use crate::control::views::Schema;
-use crate::mirror::bucket::Bucket;
-use crate::mirror::directory::MirrorDirectory;
-use crate::mirror::{self, ByteStream, MirrorFilter, MirrorReport, MirrorSource, MirrorTarget};
 
 /// Name of the ticket file in a copy for air-gapped machines.
 pub(super) const TICKET_FILE: &str = "ticket";

@@ -1,11 +1,11 @@
 //! `updraft notify`: tests the delivery of alarms.
 
 use clap::Subcommand;
+use updraft_api::messages::ApiRequest;
+use updraft_api::results::TestAlarmView;
 
 use super::output::printable;
 use super::{CommandError, ExitCode, GlobalArgs, Output, api};
-use crate::control::messages::ApiRequest;
-use crate::control::results::TestAlarmView;
 
 #[derive(Debug, Clone, Copy, Subcommand)]
 pub(crate) enum NotifyCommand {

@@ -8,10 +8,10 @@ use std::path::Path;
 
 use clap::ColorChoice;
 use serde::Serialize;
+use updraft_platform::terminal;
 use updraft_protocol::text::is_printable;
 
 use super::error::CommandError;
-use crate::platform::terminal;
 use crate::telemetry::BackgroundWriter;
 
 /// Makes untrusted text safe for one line of a terminal, by replacing unprintable characters.

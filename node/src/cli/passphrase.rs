@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use clap::Args;
+use updraft_platform::lock::lock;
+use updraft_platform::terminal::HiddenInput;
 use updraft_protocol::key_file::{MAX_PASSPHRASE_BYTES, Passphrase};
+use updraft_publisher::keys::PassphraseProvider;
 use zeroize::Zeroizing;
 
 use super::{CommandError, Output};
-use crate::common::lock::lock;
-use crate::platform::terminal::HiddenInput;
-use crate::publisher::keys::PassphraseProvider;
 
 /// The environment variable that holds a passphrase.
 const PASSPHRASE_VARIABLE: &str = "UPDRAFT_PASSPHRASE";

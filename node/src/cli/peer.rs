@@ -4,6 +4,14 @@ use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use updraft_api::members::TicketRequest;
+use updraft_api::messages::ApiRequest;
+use updraft_api::results::TicketView;
+use updraft_config::text::TicketText;
+use updraft_config::web_seed::WebSeedUrl;
+use updraft_config::{ConfigLayer, NodeRole, SubscriptionConfig};
+use updraft_platform::access;
+use updraft_platform::bounded;
 use updraft_protocol::limits::{MAX_TICKET_CHARS, MAX_TICKET_WEB_SEEDS};
 use updraft_protocol::ticket::{Ticket, TicketError};
 
@@ -12,14 +20,6 @@ use super::release_spec::FetchSpec;
 use super::reload::ConfigReloader;
 use super::run_node::{block_on, launch, listen_for_stop, run_until_stopped};
 use super::{CommandError, ExitCode, GlobalArgs, Output, absolute};
-use crate::common::bounded;
-use crate::config::text::TicketText;
-use crate::config::web_seed::WebSeedUrl;
-use crate::config::{self, ConfigLayer, NodeRole, SubscriptionConfig};
-use crate::control::members::TicketRequest;
-use crate::control::messages::ApiRequest;
-use crate::control::results::TicketView;
-use crate::platform::access;
 
 /// Flags that choose a peer's repository and subscriptions.
 #[derive(Debug, Args)]
@@ -88,7 +88,7 @@ pub(super) fn read_ticket(text: &str) -> Result<Ticket, CommandError> {
 /// Runs the peer until a stop request arrives.
 pub(crate) fn run(args: PeerArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let flags = args.follow.settings(args.node, global)?;
-    let effective = config::load(flags.clone())?;
+    let effective = updraft_config::load(flags.clone())?;
     let done_file = args.done_file.as_deref().map(absolute).transpose()?;
     output.warn_all(&effective.warnings);
     let config = &effective.config;
@@ -130,8 +130,9 @@ pub(crate) fn run(args: PeerArgs, global: &GlobalArgs, output: &mut Output) -> R
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use updraft_protocol::digest::Digest;
+
+    use super::*;
 
     fn sample() -> Ticket {
         Ticket {

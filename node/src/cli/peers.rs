@@ -1,13 +1,13 @@
 //! `updraft peers`: connected peers, with their artifacts and traffic.
 
 use clap::{Args, Subcommand};
+use updraft_api::messages::ApiRequest;
+use updraft_api::views::{MemberRole, PeerRow, PeersView};
 use updraft_protocol::units::{bytes, duration, percent, rate};
 
 use super::output::{Painter, Style, printable};
 use super::table::{Cell, Table};
 use super::{CommandError, ExitCode, GlobalArgs, Output, api};
-use crate::control::messages::ApiRequest;
-use crate::control::views::{MemberRole, PeerRow, PeersView};
 
 #[derive(Debug, Args)]
 pub(crate) struct PeersArgs {
@@ -111,10 +111,11 @@ fn artifact_summary(peer: &PeerRow) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::control::views::Schema;
-    use crate::engine::transfer::fetch::{LinkView, PeerArtifact};
+    use updraft_api::views::Schema;
+    use updraft_engine::transfer::fetch::{LinkView, PeerArtifact};
     use updraft_protocol::digest::Digest;
+
+    use super::*;
 
     #[test]
     fn a_row_shows_id_address_artifacts_and_rates() {

@@ -4,10 +4,10 @@ use std::fmt::Write as _;
 use std::io::Write;
 use std::time::{Duration, Instant};
 
+use updraft_api::messages::{ProgressPhase, RequestProgress};
 use updraft_protocol::units::{bytes, percent, rate};
 
 use super::output::printable;
-use crate::control::messages::{ProgressPhase, RequestProgress};
 
 /// Interval between redraws of the bar: short enough to look alive, long enough to cost nothing.
 const REDRAW_INTERVAL: Duration = Duration::from_millis(100);

@@ -3,6 +3,9 @@
 use std::fmt::Write as _;
 
 use clap::Args;
+use updraft_api::messages::{ApiRequest, PublishRequest, RetireRequest};
+use updraft_api::results::{PublishView, RetireView};
+use updraft_platform::access;
 use updraft_protocol::names::{Platform, normalise_platform};
 use updraft_protocol::units::{bytes, parse_duration, percent};
 
@@ -10,9 +13,6 @@ use super::channel::wait::{self, WaitArgs};
 use super::compose::BundleFlags;
 use super::publisher::SeedFlags;
 use super::{CommandError, ExitCode, GlobalArgs, Output, absolute, attributes};
-use crate::control::messages::{ApiRequest, PublishRequest, RetireRequest};
-use crate::control::results::{PublishView, RetireView};
-use crate::platform::access;
 
 /// The environment variable in which reproducible builds pass the time of their source code's last change.
 const SOURCE_DATE_EPOCH: &str = "SOURCE_DATE_EPOCH";

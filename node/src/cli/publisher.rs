@@ -11,6 +11,16 @@ use std::sync::Arc;
 use clap::Args;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use updraft_api::client::{ApiClient, ClientError, decode};
+use updraft_api::messages::{ApiRequest, PublishRequest};
+use updraft_config::{NodeConfig, NodeRole};
+use updraft_daemon::legacy;
+use updraft_daemon::runtime::publishing::publish as runtime;
+use updraft_daemon::runtime::startup::inspect;
+use updraft_engine::io::Actor;
+use updraft_platform::access;
+use updraft_publisher::keys::KeyStore;
+use updraft_publisher::publisher_keys::PublisherKeys;
 
 use super::api::{self, KeyAccess, NodeResponse};
 use super::passphrase::PassphraseFlags;
@@ -19,17 +29,6 @@ use super::remote::RemoteSeed;
 use super::run_node::{block_on, launch, listen_for_stop};
 use super::signer::SignerFlags;
 use super::{CommandError, Output, absolute, peer};
-use crate::config::{NodeConfig, NodeRole};
-use crate::control::client::{ApiClient, ClientError, decode};
-use crate::control::messages::{ApiRequest, PublishRequest};
-use crate::engine::io::Actor;
-use crate::legacy;
-use crate::platform::access;
-use crate::publisher;
-use crate::publisher::keys::KeyStore;
-use crate::publisher::publisher_keys::PublisherKeys;
-use crate::runtime::publishing::publish as runtime;
-use crate::runtime::startup::inspect;
 
 #[derive(Debug, Args)]
 #[command(mut_arg("signers", |signers| signers.conflicts_with("key")))]
@@ -169,7 +168,7 @@ pub(super) fn open_key(key: &Path) -> Result<Option<File>, CommandError> {
 /// in the request gets a trailing `/`.
 fn open_release(data_dir: &Path, request: &mut PublishRequest, output: &mut Output) -> Result<File, CommandError> {
     if !request.path.is_dir() {
-        return publisher::open(&request.path).map_err(|error| CommandError::error(error.to_string()));
+        return updraft_publisher::open(&request.path).map_err(|error| CommandError::error(error.to_string()));
     }
     // Reject an invalid request before packing. A peer that has just joined lacks the metadata for this check.
     if let (None, Ok(Some(repository))) = (&request.key, inspect::read(data_dir))

@@ -1,22 +1,22 @@
 //! `updraft recover`: locks the thief of a seed out, without a visit to any machine.
 
 use clap::Args;
+use updraft_api::client::ApiClient;
+use updraft_config::NodeRole;
+use updraft_daemon::legacy;
+use updraft_daemon::runtime::RecoveryReport;
+use updraft_daemon::runtime::startup::inspect;
+use updraft_daemon::runtime::startup::open::{OpenError, wall_clock};
+use updraft_engine::publish::draft::is_online;
+use updraft_platform::access;
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::tuf::RoleName;
 use updraft_protocol::units::parse_duration;
+use updraft_publisher::ceremony::{KeyChange, TrustChange};
+use updraft_publisher::keys::KeyStore;
 
 use super::ceremony::{self, ChangeFlags};
 use super::{CommandError, ExitCode, GlobalArgs, Output, api};
-use crate::config::NodeRole;
-use crate::control::client::ApiClient;
-use crate::engine::publish::draft::is_online;
-use crate::legacy;
-use crate::platform::access;
-use crate::publisher::ceremony::{KeyChange, TrustChange};
-use crate::publisher::keys::KeyStore;
-use crate::runtime::RecoveryReport;
-use crate::runtime::startup::inspect;
-use crate::runtime::startup::open::{OpenError, wall_clock};
 
 #[derive(Debug, Args)]
 pub(crate) struct RecoverArgs {

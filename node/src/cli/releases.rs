@@ -1,15 +1,15 @@
 //! `updraft releases`: lists the releases known to the node.
 
 use clap::Args;
+use updraft_api::messages::ApiRequest;
+use updraft_api::traffic::format_copies;
+use updraft_api::views::{ReleaseRow, ReleasesView};
 use updraft_protocol::names::Product;
 use updraft_protocol::units::{bytes, percent};
 
 use super::output::{Painter, Style};
 use super::table::{Cell, Table};
 use super::{CommandError, ExitCode, GlobalArgs, Output, api};
-use crate::control::messages::ApiRequest;
-use crate::control::traffic::format_copies;
-use crate::control::views::{ReleaseRow, ReleasesView};
 
 #[derive(Debug, Args)]
 pub(crate) struct ReleasesArgs {

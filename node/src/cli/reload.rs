@@ -2,12 +2,13 @@
 //!
 //! An invalid configuration changes nothing. The flags that the node was started with stay in effect.
 
+use updraft_config::settings::APPLIED_AT_RUNTIME;
+use updraft_config::{ConfigLayer, EffectiveConfig, SettingView};
+use updraft_daemon::runtime::RunningNode;
+use updraft_platform::signals;
+
 use super::run_node::cannot_listen;
 use super::{CommandError, Output};
-use crate::config::settings::APPLIED_AT_RUNTIME;
-use crate::config::{self, ConfigLayer, EffectiveConfig, SettingView};
-use crate::platform::signals;
-use crate::runtime::RunningNode;
 
 /// Reloads the configuration of a running node.
 #[derive(Debug)]
@@ -41,7 +42,7 @@ impl ConfigReloader {
 
     /// Reloads the configuration and prints the outcome.
     pub(super) async fn run(&mut self, node: &RunningNode, output: &mut Output) {
-        let effective = match config::load(self.flags.clone()) {
+        let effective = match updraft_config::load(self.flags.clone()) {
             Ok(effective) => effective,
             Err(error) => {
                 return output
@@ -76,13 +77,14 @@ impl ConfigReloader {
 
 #[cfg(test)]
 mod tests {
+    use updraft_config::text::RateLimit;
+
     use super::*;
-    use crate::config::text::RateLimit;
 
     #[tokio::test]
     async fn a_pending_restart_is_reported_on_every_reload() {
         let load = |flags: ConfigLayer| {
-            config::load(ConfigLayer { data_dir: Some("/nonexistent/updraft".into()), ..flags }).expect("valid")
+            updraft_config::load(ConfigLayer { data_dir: Some("/nonexistent/updraft".into()), ..flags }).expect("valid")
         };
         let mut reload =
             ConfigReloader::listen(ConfigLayer::default(), &load(ConfigLayer::default())).expect("signals arrive");

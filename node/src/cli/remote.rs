@@ -9,14 +9,14 @@ use clap::Args;
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
+use updraft_api::messages::{ApiRequest, ErrorBody};
+use updraft_config::{NodeConfig, NodeRole};
+use updraft_daemon::runtime::api::remote::no_operator;
+use updraft_daemon::runtime::{RunningNode, start};
 use updraft_protocol::members::TicketSecret;
 use updraft_protocol::ticket::Ticket;
 
 use super::{CommandError, GlobalArgs, peer};
-use crate::config::{NodeConfig, NodeRole};
-use crate::control::messages::{ApiRequest, ErrorBody};
-use crate::runtime::api::remote::no_operator;
-use crate::runtime::{RunningNode, start};
 
 #[derive(Debug, Args)]
 pub(crate) struct JoinFlag {

@@ -8,19 +8,19 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
+use updraft_api::messages::{ApiRequest, ErrorCode};
+use updraft_api::results::FetchView;
+use updraft_config::NodeConfig;
+use updraft_daemon::runtime::failover::{FailoverError, serve_standby, stand_by};
+use updraft_daemon::runtime::{RunningNode, StartError, start};
+use updraft_network::swarm;
+use updraft_platform::atomic;
+use updraft_platform::signals::StopSignals;
+use updraft_platform::{descriptors, service};
 
 use super::release_spec::FetchSpec;
 use super::reload::ConfigReloader;
 use super::{CommandError, ExitCode, Output};
-use crate::common::atomic;
-use crate::config::NodeConfig;
-use crate::control::messages::{ApiRequest, ErrorCode};
-use crate::control::results::FetchView;
-use crate::platform::signals::StopSignals;
-use crate::platform::{descriptors, service};
-use crate::runtime::failover::{FailoverError, serve_standby, stand_by};
-use crate::runtime::{RunningNode, StartError, start};
-use crate::swarm;
 
 /// Interval between attempts to start a node, or to fetch a release that is not known yet.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);

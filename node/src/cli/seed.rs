@@ -1,15 +1,15 @@
 //! `updraft seed`: run the node that owns the repository.
 
 use clap::Args;
+use updraft_api::messages::ApiRequest;
+use updraft_api::views::StatusView;
+use updraft_config::{ConfigLayer, NodeRole};
+use updraft_platform::access;
 
 use super::failover::FailoverArgs;
 use super::reload::ConfigReloader;
 use super::run_node::{NO_RETRY, block_on, launch_or_stand_by, listen_for_stop, run_until_stopped};
 use super::{CommandError, ExitCode, GlobalArgs, Output};
-use crate::config::{self, ConfigLayer, NodeRole};
-use crate::control::messages::ApiRequest;
-use crate::control::views::StatusView;
-use crate::platform::access;
 
 #[derive(Debug, Args)]
 pub(crate) struct SeedArgs {
@@ -24,7 +24,7 @@ pub(crate) struct SeedArgs {
 pub(crate) fn run(args: SeedArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let SeedArgs { take_over, node } = args;
     let flags = take_over.settings(ConfigLayer { role: Some(NodeRole::Seed), ..global.settings(node)? });
-    let mut effective = config::load(flags.clone())?;
+    let mut effective = updraft_config::load(flags.clone())?;
     let key = take_over.key()?;
     output.warn_all(&effective.warnings);
     let data_dir = effective.config.data_dir.clone();
@@ -36,7 +36,7 @@ pub(crate) fn run(args: SeedArgs, global: &GlobalArgs, output: &mut Output) -> R
         take_over.run(key, &effective.config, output).await?;
         if take_over.take_over.is_some() {
             // This process may have switched to another user, whose default data directory differs.
-            effective = config::load(ConfigLayer { data_dir: Some(data_dir), ..flags.clone() })?;
+            effective = updraft_config::load(ConfigLayer { data_dir: Some(data_dir), ..flags.clone() })?;
         }
         let reload = ConfigReloader::listen(flags, &effective)?;
         let starting = launch_or_stand_by(&effective.config, NO_RETRY, &mut signals, output);

@@ -10,6 +10,17 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::json;
 use toml::de::DeTable;
+use updraft_api::views::Schema;
+use updraft_config::{
+    AssignedTemplate, CONFIG_NAME, ConfigLayer, ContainerEngine, EffectiveConfig, NodeConfig, NodeRole, SettingSource,
+    SettingView, SubscriptionConfig, default_data_dir,
+};
+use updraft_daemon::runtime::failover::is_saved_key;
+use updraft_daemon::runtime::startup::inspect;
+use updraft_daemon::runtime::startup::open::OpenError;
+use updraft_platform::atomic;
+use updraft_platform::owner::{check_service_dir, claim_data_dir, find_unsafe_dir};
+use updraft_platform::{access, containers, local, service};
 use updraft_protocol::ticket::Ticket;
 
 use super::config::render_toml;
@@ -19,17 +30,6 @@ use super::output::shell_quote;
 use super::peer::FollowArgs;
 use super::run_node::block_on;
 use super::{CommandError, ExitCode, GlobalArgs, Output};
-use crate::common::atomic;
-use crate::config::{
-    self, AssignedTemplate, CONFIG_NAME, ConfigLayer, ContainerEngine, EffectiveConfig, NodeConfig, NodeRole,
-    SettingSource, SettingView, SubscriptionConfig, default_data_dir,
-};
-use crate::control::views::Schema;
-use crate::platform::owner::{check_service_dir, claim_data_dir, find_unsafe_dir};
-use crate::platform::{access, containers, local, service};
-use crate::runtime::failover::is_saved_key;
-use crate::runtime::startup::inspect;
-use crate::runtime::startup::open::OpenError;
 
 mod enrolment;
 
@@ -124,7 +124,8 @@ pub(crate) fn run(command: SetupCommand, global: &GlobalArgs, output: &mut Outpu
             let args = *args;
             let unit = "updraft-peer.service";
             let containers = args.containers;
-            let lacks_template = || config::load(ConfigLayer::default()).is_ok_and(|old| old.config.assigned.is_none());
+            let lacks_template =
+                || updraft_config::load(ConfigLayer::default()).is_ok_and(|old| old.config.assigned.is_none());
             let assigned = (args.assigned || containers.is_some() && lacks_template()).then(AssignedTemplate::packaged);
             let mut flags = ConfigLayer { assigned, containers, ..args.follow.settings(args.node, global)? };
             // A machine that is set up already keeps its output to itself, as it has done so far.
@@ -192,12 +193,12 @@ fn check(
 
 /// Loads the configuration. Unless a node `has_run` here, `trust_loopback` becomes false if nothing sets it.
 fn load(flags: ConfigLayer, has_run: bool) -> Result<EffectiveConfig, CommandError> {
-    let config = config::load(flags.clone())?;
+    let config = updraft_config::load(flags.clone())?;
     let is_set = config.values.iter().any(|row| row.key == "trust_loopback" && row.source != SettingSource::Default);
     if has_run || is_set {
         return Ok(config);
     }
-    Ok(config::load(ConfigLayer { trust_loopback: Some(false), ..flags })?)
+    Ok(updraft_config::load(ConfigLayer { trust_loopback: Some(false), ..flags })?)
 }
 
 /// Creates the install directories that the command line names, and gives them to the node's user. Skips those that
@@ -264,11 +265,14 @@ fn is_loaded(data_dir: &Path, text: &str) -> bool {
 /// and the labels, because a machine may need new ones.
 fn merged_text(config: &EffectiveConfig) -> Result<String, CommandError> {
     let data_dir = Some(config.config.data_dir.clone());
-    let file =
-        config::load(ConfigLayer { data_dir, default_role: Some(config.config.role), ..ConfigLayer::default() })?;
+    let file = updraft_config::load(ConfigLayer {
+        data_dir,
+        default_role: Some(config.config.role),
+        ..ConfigLayer::default()
+    })?;
     let mut old = match &file.file {
         // Read with the rights of the data directory's owner, who may have replaced the file by a link.
-        Some(path) => access::as_owner(&config.config.data_dir, || config::file::read_text(path))
+        Some(path) => access::as_owner(&config.config.data_dir, || updraft_config::file::read_text(path))
             .map_err(|error| CommandError::error(format!("cannot read {}: {error}", path.display())))?,
         None => String::new(),
     };

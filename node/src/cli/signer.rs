@@ -7,9 +7,9 @@ use std::time::Duration;
 use clap::Args;
 use updraft_protocol::key::SharedSigner;
 use updraft_protocol::units::parse_duration;
+use updraft_publisher::signer_program::SignerProgram;
 
 use super::CommandError;
-use crate::publisher::signer_program::SignerProgram;
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct SignerFlags {

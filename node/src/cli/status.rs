@@ -3,19 +3,19 @@
 use std::fmt::Write as _;
 
 use clap::Args;
+use updraft_api::messages::ApiRequest;
+use updraft_api::traffic::{ArtifactView, LimitsView, TrafficView, format_copies};
+use updraft_api::views::{
+    GateVerdict, HeadView, InstallState, MemberRole, Reachability, ReachabilityView, RepositoryView, StatusView,
+    SubscriptionView,
+};
+use updraft_engine::WebSeedView;
+use updraft_engine::transfer::limits::EffectiveLimit;
 use updraft_protocol::units::{bytes, duration, percent, rate};
 
 use super::output::{Painter, Style, printable};
 use super::table::{Cell, Table};
 use super::{CommandError, ExitCode, GlobalArgs, Output, api, failover, gc};
-use crate::control::messages::ApiRequest;
-use crate::control::traffic::{ArtifactView, LimitsView, TrafficView, format_copies};
-use crate::control::views::{
-    GateVerdict, HeadView, InstallState, MemberRole, Reachability, ReachabilityView, RepositoryView, StatusView,
-    SubscriptionView,
-};
-use crate::engine::WebSeedView;
-use crate::engine::transfer::limits::EffectiveLimit;
 
 #[derive(Debug, Args)]
 pub(crate) struct StatusArgs {
@@ -344,9 +344,10 @@ fn gates(row: &SubscriptionView, painter: Painter) -> String {
 
 #[cfg(test)]
 mod tests {
+    use updraft_api::test_util::sample_status;
+    use updraft_api::views::GateView;
+
     use super::*;
-    use crate::control::tests::sample_status;
-    use crate::control::views::GateView;
 
     fn shown(view: &StatusView) -> String {
         render(view, Painter::new(false))

@@ -3,19 +3,19 @@
 use std::num::NonZeroU32;
 use std::path::Path;
 
+use updraft_api::client::ApiClient;
+use updraft_api::members::TicketRequest;
+use updraft_api::messages::{
+    ApiRequest, ApiResponse, ErrorBody, ErrorCode, EventView, ProgressPhase, RequestProgress, ResponseLine,
+};
+use updraft_api::results::RevokeView;
+use updraft_api::routes;
+use updraft_api::test_util::{sample_equivocation, sample_revocation, sample_status};
+use updraft_platform::local;
 use updraft_protocol::ticket::Ticket;
 
 use super::output::capture;
 use super::*;
-use crate::control::client::ApiClient;
-use crate::control::members::TicketRequest;
-use crate::control::messages::{
-    ApiRequest, ApiResponse, ErrorBody, ErrorCode, EventView, ProgressPhase, RequestProgress, ResponseLine,
-};
-use crate::control::results::RevokeView;
-use crate::control::routes;
-use crate::control::tests::{sample_equivocation, sample_revocation, sample_status};
-use crate::platform::local;
 
 fn parse(line: &str) -> Result<Cli, clap::Error> {
     Cli::try_parse_from(std::iter::once("updraft").chain(line.split_whitespace()))
@@ -100,9 +100,9 @@ fn a_status_with_an_equivocation_says_so_in_its_exit_code() {
 
 #[test]
 fn channel_arguments_become_the_matching_request() {
-    use crate::control::channels::ChannelRequest;
-    use crate::control::fleet::FleetRequest;
-    use crate::engine::publish::policy::{ChannelChange, ChannelSettings, SettingUpdate};
+    use updraft_api::channels::ChannelRequest;
+    use updraft_api::fleet::FleetRequest;
+    use updraft_engine::publish::policy::{ChannelChange, ChannelSettings, SettingUpdate};
 
     let error = || vec![ResponseLine::Error(ErrorBody::new(ErrorCode::NothingToDo, "so already"))];
     let asked = |line: &str| {
@@ -154,7 +154,7 @@ fn channel_arguments_become_the_matching_request() {
     let request = FleetRequest { limit: 5, ..FleetRequest::default() };
     assert_eq!(asked("fleet --limit 5"), ApiRequest::Fleet(request.clone()));
     let label = Some("site=berlin".to_owned());
-    let state = Some(crate::control::fleet::MachineState::Failed);
+    let state = Some(updraft_api::fleet::MachineState::Failed);
     assert_eq!(
         asked("fleet --why --label site=berlin --state failed --limit 5"),
         ApiRequest::Fleet(FleetRequest { label, state, outdated: true, ..request })
@@ -198,7 +198,7 @@ fn membership_arguments_become_the_matching_request() {
     assert_eq!(asked("revoke --ticket acme --keep-machines"), ApiRequest::Revoke(posted));
     let token = TokenRequest { name: label("till-7"), products: editor, valid_for_s: year };
     assert_eq!(asked("token till-7 --only editor --for 1y"), ApiRequest::Token(token));
-    assert_eq!(asked("guests on --all"), ApiRequest::Guests(crate::control::members::GuestsRequest::all()));
+    assert_eq!(asked("guests on --all"), ApiRequest::Guests(updraft_api::members::GuestsRequest::all()));
     for bad in [
         "revoke",
         "revoke pc-7 --ticket acme",
@@ -389,7 +389,7 @@ fn a_version_of_a_release_is_not_the_version_of_the_program() {
     assert_eq!(request.version, semver::Version::new(1, 2, 3));
     assert_eq!(
         (request.channel.as_str(), request.platform.as_str(), request.level),
-        ("stable", "any", crate::archive::DEFAULT_LEVEL)
+        ("stable", "any", updraft_archive::DEFAULT_LEVEL)
     );
 }
 
@@ -437,7 +437,7 @@ fn a_peers_flags_become_its_configuration() {
     .expect("parses");
     let CliCommand::Peer(args) = cli.command else { panic!("another command") };
     let flags = args.follow.settings(args.node, &cli.global).expect("valid");
-    let config = crate::config::load(flags).expect("valid").config;
+    let config = updraft_config::load(flags).expect("valid").config;
     let subscriptions: Vec<_> = config.subscriptions.iter().map(ToString::to_string).collect();
     assert_eq!(subscriptions, ["a:stable=/opt/a", "b:beta"]);
     assert_eq!(config.listen, ["/ip4/127.0.0.1/tcp/0"]);
@@ -449,7 +449,7 @@ fn a_peers_flags_become_its_configuration() {
 #[test]
 fn a_configuration_file_that_is_wrong_or_cannot_be_read_ends_with_2() {
     let dir = tempfile::tempdir().expect("a directory");
-    let file = dir.path().join(crate::config::CONFIG_NAME);
+    let file = dir.path().join(updraft_config::CONFIG_NAME);
     assert!(without_node("config check", dir.path()).1.contains("the defaults apply"));
     std::fs::write(&file, "lisen = []\n").expect("writes");
     let error = without_node("config check", dir.path()).0.expect_err("invalid");

@@ -1,10 +1,10 @@
 //! `updraft clock trust` and `updraft metadata trust`: operator overrides of the node's safety checks.
 
 use clap::Subcommand;
+use updraft_api::messages::ApiRequest;
+use updraft_api::views::StatusView;
 
 use super::{CommandError, ExitCode, GlobalArgs, Output, api};
-use crate::control::messages::ApiRequest;
-use crate::control::views::StatusView;
 
 #[derive(Debug, Clone, Copy, Subcommand)]
 pub(crate) enum ClockCommand {

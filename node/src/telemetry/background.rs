@@ -96,8 +96,9 @@ fn write_all<const N: usize>(mut sinks: [Box<dyn Write + Send>; N], queue: &Rece
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::sync::Mutex;
+
+    use super::*;
 
     const LIMIT: Duration = Duration::from_secs(30);
 

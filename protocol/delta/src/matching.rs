@@ -14,12 +14,13 @@ use std::io::Cursor;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{LazyLock, Mutex, PoisonError};
 
+use index::MatchIndex;
+
 use crate::address_map::AddressMap;
 use crate::copies::CopyOp;
 use crate::old::{self, NearBytes, OldReader};
 use crate::references::{CHUNK_BYTES, FieldKind, find};
 use crate::region::{ImageMap, RegionKind};
-use index::MatchIndex;
 
 /// Finds the copies that make `new` from `old`. `shift` is the position in `old` at which `new` probably begins.
 pub(crate) fn find_copies(

@@ -146,8 +146,9 @@ impl<'a> OldReader<'a> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::io::Cursor;
+
+    use super::*;
 
     #[test]
     fn bytes_come_from_the_image_and_are_zero_outside() {

@@ -12,11 +12,11 @@ mod tables;
 mod unwind;
 mod x86;
 
-use crate::old::{NearBytes, OldReader};
-use crate::region::{ImageMap, ImageRegion, RegionKind, RegionParameters};
-
 pub(crate) use aarch64::{ArmInstruction, RegisterPages};
 pub(crate) use x86::expects_reference;
+
+use crate::old::{NearBytes, OldReader};
+use crate::region::{ImageMap, ImageRegion, RegionKind, RegionParameters};
 
 /// The way in which a reference (a field that holds an address) encodes its target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

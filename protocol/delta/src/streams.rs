@@ -205,8 +205,9 @@ impl<'a> LzmaReader<'a> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::io::Cursor;
+
+    use super::*;
 
     fn read(compressed: &[u8], length: u64) -> io::Result<Vec<u8>> {
         let patch = RefCell::new(Cursor::new(compressed));

@@ -11,12 +11,12 @@ mod trees;
 
 use std::io::{Cursor, Write};
 
+use programs::{Architecture, Program};
 use proptest::prelude::*;
 
 use crate::header::ImageHeader;
 use crate::image::{self, ImageContent};
 use crate::{DeltaError, is_fully_parsed};
-use programs::{Architecture, Program};
 
 fn create(old: &[u8], new: &[u8]) -> Vec<u8> {
     let mut patch = Vec::new();

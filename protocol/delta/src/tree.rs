@@ -23,17 +23,16 @@ mod split;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Cursor, Read, Seek};
 
+use join::{FileExtent, JoinedReader};
+use listing::FileSource;
 use serde::{Deserialize, Serialize};
+use split::SplitWriter;
 
 use crate::header::{ImageHeader, MAX_IMAGES, read_image_count, write_varint};
 use crate::image::{self, ImageContent};
-use crate::{DeltaError, executable};
-use join::{FileExtent, JoinedReader};
-use listing::FileSource;
-use split::SplitWriter;
-
 pub use crate::old::ReadSeek;
 pub use crate::spool::TemporarySpace;
+use crate::{DeltaError, executable};
 
 /// The magic bytes at the start of a patch. The last byte is the version of the format.
 const MAGIC: [u8; 4] = *b"udt\x03";

@@ -9,11 +9,10 @@
 
 use prost::Message as _;
 
+use super::wire::Head;
 use crate::digest::Digest;
 use crate::limits::MAX_EVIDENCE_BYTES;
 use crate::tuf::{FileMeta, Role, RoleName, Snapshot, Timestamp, TopRole, TrustedMetadata, TufError, Verified};
-
-use super::wire::Head;
 
 /// Proof of equivocation: two published metadata files, each validly signed under the same root, that contradict each
 /// other.

@@ -2,14 +2,13 @@
 
 use std::cmp::Ordering;
 
+use super::evidence::Evidence;
+use super::wire::{Head, HeadError, InlineFile};
 use crate::limits::MAX_HEAD_INLINES;
 use crate::time::UtcTime;
 use crate::tuf::{
     ExpiryCheck, HeadFormError, RoleName, Snapshot, TargetResolution, Timestamp, TrustedMetadata, TufError, Verified,
 };
-
-use super::evidence::Evidence;
-use super::wire::{Head, HeadError, InlineFile};
 
 /// The decision on a received head.
 #[derive(Debug, Clone)]

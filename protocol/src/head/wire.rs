@@ -214,8 +214,9 @@ impl Head {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn any_inline() -> impl Strategy<Value = InlineFile> {
         prop_oneof![

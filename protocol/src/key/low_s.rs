@@ -47,8 +47,9 @@ fn order_minus(s: &[u8; 32]) -> Option<[u8; 32]> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn integer(number: &[u8]) -> Vec<u8> {
         let zeros = number.iter().take_while(|byte| **byte == 0).count();

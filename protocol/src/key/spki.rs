@@ -107,8 +107,9 @@ fn unwrap_pem(pem: &str) -> Option<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     #[test]
     fn a_text_too_long_for_any_key_is_not_decoded() {

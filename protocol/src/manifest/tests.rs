@@ -1,5 +1,6 @@
-use super::*;
 use proptest::prelude::*;
+
+use super::*;
 
 fn pattern(length: usize) -> Vec<u8> {
     (0..length).map(|i| u8::try_from((i * 31 + i / 251) % 256).expect("below 256")).collect()

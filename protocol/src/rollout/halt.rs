@@ -47,8 +47,9 @@ impl HaltThreshold {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     const HALT: HaltThreshold = HaltThreshold { failures_percent: 20, min_reports: 5, silence_s: None };
 

@@ -141,8 +141,9 @@ impl fmt::Display for RolloutSchedule {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn at(seconds: i64) -> UtcTime {
         UtcTime::from_unix(1_800_000_000 + seconds)

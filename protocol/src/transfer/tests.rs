@@ -1,3 +1,6 @@
+use proptest::prelude::*;
+use serde_json::Value;
+
 use super::*;
 use crate::limits::{
     MAX_CLOSED_GATES, MAX_LABEL_BYTES, MAX_LABELS, MAX_NAME_BYTES, MAX_OUTCOME_TEXT_BYTES, MAX_REPORTED_PRODUCTS,
@@ -8,8 +11,6 @@ use crate::node_status::{ClosedGate, ProductRecord};
 use crate::outcome::{HealthFault, InstallOutcome, InstallReport, InstallResult, truncate_message};
 use crate::rollout::MAX_OFFERS;
 use crate::time::UtcTime;
-use proptest::prelude::*;
-use serde_json::Value;
 
 fn block() -> impl Strategy<Value = BlockRange> {
     (0u64..1 << 30, 1..=MAX_BLOCK_BYTES)

@@ -17,11 +17,6 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::digest::{Digest, Hasher};
-use crate::key::KeyId;
-use crate::limits::{MAX_CEREMONY_BYTES, MAX_CEREMONY_CHAIN_BYTES, MAX_TARGETS_BYTES};
-use crate::time::UtcTime;
-
 use super::envelope::{Envelope, Signature};
 use super::error::TufError;
 use super::part::RoleName;
@@ -31,15 +26,18 @@ use super::signers::RoleSigners;
 use super::threshold::RoleAuthority;
 use super::trusted::{TrustedMetadata, repository_id};
 use super::verified::Verified;
+use crate::digest::{Digest, Hasher};
+use crate::key::KeyId;
+use crate::limits::{MAX_CEREMONY_BYTES, MAX_CEREMONY_CHAIN_BYTES, MAX_TARGETS_BYTES};
+use crate::time::UtcTime;
 
 mod changes;
 mod drafts;
 mod file;
 mod signatures;
 
-use drafts::{CeremonyDraft, DraftContent, add_affected_roles, check_key_ids, check_not_locked_out, rank};
-
 pub use changes::CeremonyChange;
+use drafts::{CeremonyDraft, DraftContent, add_affected_roles, check_key_ids, check_not_locked_out, rank};
 pub use signatures::{FinishedCeremony, Quorum};
 
 /// Maximum number of drafts in one ceremony. Bounds the signature checks that one file causes.

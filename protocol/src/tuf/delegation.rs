@@ -7,12 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
+use super::part::{KeyTable, RoleName, check_keys, check_threshold};
+use super::threshold::RoleAuthority;
 use crate::digest::Digest;
 use crate::key::{KeyId, PublicKey};
 use crate::limits::MAX_TARGET_PATH_BYTES;
-
-use super::part::{KeyTable, RoleName, check_keys, check_threshold};
-use super::threshold::RoleAuthority;
 
 /// The delegations of one targets role, in order of priority.
 #[derive(Debug, Clone, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
@@ -208,8 +207,9 @@ fn class_matches(class: &[char], character: char) -> Option<(bool, usize)> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     #[test]
     fn wildcards_stay_inside_their_segment() {

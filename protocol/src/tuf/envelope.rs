@@ -9,13 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use serde_json::{Map, Value};
 
+use super::error::TufError;
+use super::part::RoleName;
 use crate::canonical;
 use crate::digest::Digest;
 use crate::key::KeyId;
 use crate::limits::MAX_SIGNATURES;
-
-use super::error::TufError;
-use super::part::RoleName;
 
 /// One signature as the envelope states it.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]

@@ -1,8 +1,7 @@
 //! Errors of metadata verification.
 
-use crate::time::UtcTime;
-
 use super::part::RoleName;
+use crate::time::UtcTime;
 
 /// Reasons why a step of the client workflow refuses metadata. A failed step changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

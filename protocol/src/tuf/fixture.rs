@@ -5,14 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use crate::digest::Digest;
-use crate::key::{PublicKey, SigningKey};
-use crate::time::UtcTime;
-
 use super::{
     DelegatedRole, Delegations, ExpiryCheck, FileMeta, MetadataChange, RoleName, Root, Snapshot, TargetInfo, Targets,
     Timestamp, TopRole, TrustedMetadata, repository_id, sign_role,
 };
+use crate::digest::Digest;
+use crate::key::{PublicKey, SigningKey};
+use crate::time::UtcTime;
 
 pub(crate) mod p256;
 

@@ -3,8 +3,6 @@
 //! TUF lets an envelope carry surplus signatures, unknown key ids, white space, and either form of an ECDSA signature.
 //! A head must not, or anybody could derive any number of encodings from it.
 
-use crate::digest::Digest;
-
 use super::envelope::Envelope;
 use super::error::TufError;
 use super::part::RoleName;
@@ -13,6 +11,7 @@ use super::signed_part::Role;
 use super::threshold;
 use super::trusted::TrustedMetadata;
 use super::verified::Verified;
+use crate::digest::Digest;
 
 /// Reasons why a timestamp or snapshot cannot be part of a head.
 #[derive(Debug, Clone, PartialEq, Eq)]

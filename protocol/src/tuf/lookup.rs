@@ -6,11 +6,10 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Bound;
 
-use crate::limits::{MAX_DELEGATIONS_VISITED, MAX_SNAPSHOT_BYTES, MAX_TARGET_PATH_BYTES, MAX_TARGETS_BYTES};
-use crate::time::UtcTime;
-
 use super::part::{FileMeta, RoleName, TargetInfo};
 use super::trusted::TrustedMetadata;
+use crate::limits::{MAX_DELEGATIONS_VISITED, MAX_SNAPSHOT_BYTES, MAX_TARGET_PATH_BYTES, MAX_TARGETS_BYTES};
+use crate::time::UtcTime;
 
 /// One role file to fetch.
 #[derive(Debug, Clone, PartialEq, Eq)]

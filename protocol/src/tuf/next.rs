@@ -3,13 +3,12 @@
 //! Clients never need this module: for them, a role that the snapshot does not list does not exist. A seed verifies
 //! such a role before it signs a snapshot that lists it.
 
-use crate::time::UtcTime;
-
 use super::error::TufError;
 use super::part::RoleName;
 use super::role::Targets;
 use super::trusted::{ExpiryCheck, TrustedMetadata, check_expiry, check_version};
 use super::verified::Verified;
+use crate::time::UtcTime;
 
 impl TrustedMetadata {
     /// Verifies the next version of a delegated role, without changing the trusted metadata.

@@ -11,14 +11,13 @@ use data_encoding::HEXLOWER;
 use serde_json::Value;
 use sha2::{Digest as _, Sha512};
 
+use super::custom::CustomJson;
+use super::error::TufError;
 use crate::canonical;
 use crate::digest::Digest;
 use crate::key::{KeyId, PublicKey};
 use crate::limits::{MAX_KEYS, MAX_ROLE_NAME_BYTES};
 use crate::names::Product;
-
-use super::custom::CustomJson;
-use super::error::TufError;
 
 /// Public keys by key id (TUF 4.3 and 4.5 `keys`).
 pub type KeyTable = BTreeMap<KeyId, PublicKey>;

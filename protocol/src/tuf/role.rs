@@ -9,6 +9,11 @@ use std::sync::Arc;
 use semver::Version;
 use serde_json::{Map, Value};
 
+use super::delegation::Delegations;
+use super::part::{FileMeta, KeyTable, RoleKeys, RoleName, TargetInfo, check_keys, check_threshold};
+use super::signed_part::{Role, SignedFields, SignedPart};
+use super::threshold::RoleAuthority;
+use super::verified::Verified;
 use crate::canonical::is_default;
 use crate::digest::Digest;
 use crate::key::{KeyId, PublicKey};
@@ -18,12 +23,6 @@ use crate::limits::{
 use crate::members::AccessList;
 use crate::names::{Product, parse_version};
 use crate::time::UtcTime;
-
-use super::delegation::Delegations;
-use super::part::{FileMeta, KeyTable, RoleKeys, RoleName, TargetInfo, check_keys, check_threshold};
-use super::signed_part::{Role, SignedFields, SignedPart};
-use super::threshold::RoleAuthority;
-use super::verified::Verified;
 
 /// The four top-level roles, whose keys the root names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

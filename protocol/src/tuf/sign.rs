@@ -6,13 +6,12 @@
 
 use serde_json::Value;
 
-use crate::canonical;
-use crate::key::{MetadataSigner, SharedSigner, SignerError, SigningKey};
-
 use super::envelope::{self, Envelope, Signature};
 use super::error::TufError;
 use super::part::RoleName;
 use super::signed_part::Role;
+use crate::canonical;
+use crate::key::{MetadataSigner, SharedSigner, SignerError, SigningKey};
 
 /// Signs `role` with `keys`, and returns the exact bytes of its metadata file.
 ///

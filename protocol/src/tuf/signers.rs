@@ -5,8 +5,6 @@
 
 use std::collections::BTreeSet;
 
-use crate::key::{KeyId, PublicKey};
-
 use super::delegation::Delegations;
 use super::envelope::Signature;
 use super::part::RoleName;
@@ -14,6 +12,7 @@ use super::role::{Root, Targets, TopRole};
 use super::threshold::RoleAuthority;
 use super::trusted::TrustedMetadata;
 use super::verified::Verified;
+use crate::key::{KeyId, PublicKey};
 
 /// The distinct keys that may sign one role, and how many of them must sign.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -6,11 +6,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::key::{KeyId, PublicKey};
-
 use super::envelope::{self, Envelope, Signature};
 use super::error::TufError;
 use super::part::KeyTable;
+use crate::key::{KeyId, PublicKey};
 
 /// The keys that a delegator authorises for a role, and their threshold.
 #[derive(Debug, Clone, Copy)]

@@ -11,10 +11,6 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use crate::digest::Digest;
-use crate::limits::MAX_ROOT_BYTES;
-use crate::time::UtcTime;
-
 use super::envelope::Envelope;
 use super::error::TufError;
 use super::part::RoleName;
@@ -22,6 +18,9 @@ use super::role::{Root, Snapshot, Targets, Timestamp, TopRole};
 use super::signed_part::Role;
 use super::threshold::RoleAuthority;
 use super::verified::Verified;
+use crate::digest::Digest;
+use crate::limits::MAX_ROOT_BYTES;
+use crate::time::UtcTime;
 
 /// The id of the repository that starts with this root: SHA-256 of its canonical signed part.
 ///

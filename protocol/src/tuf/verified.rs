@@ -4,14 +4,13 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use crate::digest::Digest;
-
 use super::envelope::Envelope;
 use super::error::TufError;
 use super::part::RoleName;
 use super::role::{Root, TopRole};
 use super::signed_part::{Role, SignedFields};
 use super::threshold::{self, RoleAuthority};
+use crate::digest::Digest;
 
 /// Typed metadata that a threshold of its role's keys signed. Cheap to clone.
 ///

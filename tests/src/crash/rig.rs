@@ -13,10 +13,10 @@ use std::process::{Child, Command};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use updraft::control::client::{ApiClient, ResponseStream};
-use updraft::control::gc::GcView;
-use updraft::control::messages::ApiRequest;
-use updraft::control::views::StatusView;
+use updraft_api::client::{ApiClient, ResponseStream};
+use updraft_api::gc::GcView;
+use updraft_api::messages::ApiRequest;
+use updraft_api::views::StatusView;
 
 use super::fault::DiskFault;
 use super::saves::{AppData, RELEASED};

@@ -5,8 +5,8 @@
 
 use std::path::Path;
 
-use updraft::control::messages::ApiRequest;
-use updraft::control::views::InstallState;
+use updraft_api::messages::ApiRequest;
+use updraft_api::views::InstallState;
 
 /// The releases: two good ones, one that is never healthy, and one whose start kills the node.
 pub const VERSIONS: [&str; 4] = ["1.0.0", "2.0.0", UNHEALTHY, LOOPING];

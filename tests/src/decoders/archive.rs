@@ -8,11 +8,10 @@ use std::io::sink;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
-use updraft::{ArchiveError, EntryError, EntryProblem, MIN_LEVEL, PackOptions, inspect, pack, unpack};
+use updraft_archive::{ArchiveError, EntryError, EntryProblem, MIN_LEVEL, PackOptions, inspect, pack, unpack};
 use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::ManifestBuilder;
 use updraft_protocol::release::{ArtifactFormat, ReleaseContent};
-
 use updraft_simulation::repository::release_of;
 
 const BLOCK_BYTES: usize = 512;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use updraft::{ConfigError, EffectiveConfig};
+use updraft_config::{ConfigError, EffectiveConfig};
 
 /// A file is accepted and its values are within their bounds, or it is refused with an error that names a line.
 pub fn config(bytes: &[u8]) -> bool {

@@ -6,7 +6,6 @@ use updraft_protocol::key::{PublicKey, SigningKey};
 use updraft_protocol::members::{Answer, Credential, DEFAULT_TICKET, MemberRole, Refusal, TicketClaims};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
-
 use updraft_simulation::repository::TestRepository;
 use updraft_simulation::repository::members::claims;
 

@@ -8,9 +8,9 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
-use updraft::engine::Engine;
-use updraft::engine::install::Recovered;
-use updraft::engine::io::{
+use updraft_engine::Engine;
+use updraft_engine::install::Recovered;
+use updraft_engine::io::{
     BlockOutcome, DiscoverySource, Effect, EventKind, Input, Now, StoreEffect, SwarmEffect, SwarmInput,
 };
 use updraft_protocol::bitmap::Bitmap;
@@ -22,7 +22,6 @@ use updraft_protocol::meta::{MetaFile, MetaRequest, MetaResponse};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::transfer::{BlockRange, ControlMessage, Hello};
-
 use updraft_simulation::disk;
 use updraft_simulation::piece_store::{PieceStore, StoredBlock};
 use updraft_simulation::repository::TestRepository;

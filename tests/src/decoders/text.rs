@@ -1,7 +1,10 @@
 //! Texts that people, paths and URLs carry: names, versions, times, addresses, queries, patterns.
 
-use updraft::range::{self, RangeSelection};
-use updraft::{SubscriptionConfig, UpdateQuery, check_dialable, check_listen, decode_path, parse_socket_or_off};
+use updraft_config::SubscriptionConfig;
+use updraft_config::address::{check_dialable, check_listen, parse_socket_or_off};
+use updraft_gateway::UpdateQuery;
+use updraft_gateway::files::decode_path;
+use updraft_gateway::range::{self, RangeSelection};
 use updraft_protocol::digest::Digest;
 use updraft_protocol::names::{Channel, FileName, Platform, Product, ReleaseId, parse_version};
 use updraft_protocol::peer::PeerId;

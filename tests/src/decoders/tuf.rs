@@ -1,7 +1,7 @@
 //! The four roles of signed metadata, past the signature check: the input is a signed part, which the
 //! body signs with the right keys and offers to a node as the next file of its role.
 
-use updraft::engine::metadata::catalog::CatalogView;
+use updraft_engine::metadata::catalog::CatalogView;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::tuf::{
     ExpiryCheck, FileMeta, MetadataChange, RoleName, Root, Snapshot, TargetResolution, Targets, Timestamp, TopRole,

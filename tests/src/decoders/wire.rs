@@ -2,10 +2,10 @@
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use updraft::control::messages::ResponseLine;
-use updraft::control::results::{FetchView, InstallView, PublishView, TicketView};
-use updraft::control::routes::{decode, encode};
-use updraft::control::views::{HistoryView, PeersView, ReleasesView, StatusView};
+use updraft_api::messages::ResponseLine;
+use updraft_api::results::{FetchView, InstallView, PublishView, TicketView};
+use updraft_api::routes::{decode, encode};
+use updraft_api::views::{HistoryView, PeersView, ReleasesView, StatusView};
 use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::limits::{
     LEAF_BYTES, MAX_ADDRESS_BYTES, MAX_BLOCK_BYTES, MAX_CLOSED_GATES, MAX_CONTROL_FRAME_BYTES, MAX_EVIDENCE,

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use serde_json::Value;
-use updraft::control::client::{ApiClient, ClientError};
-use updraft::control::messages::ApiRequest;
-use updraft::control::views::{ReleasesView, StatusView};
+use updraft_api::client::{ApiClient, ClientError};
+use updraft_api::messages::ApiRequest;
+use updraft_api::views::{ReleasesView, StatusView};
 
 use super::{ChildProcess, CommandRun, DEADLINE, POLL_INTERVAL, TestProgram, plain, print_note, until};
 use crate::self_update::status;

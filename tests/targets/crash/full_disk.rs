@@ -6,7 +6,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use updraft::control::views::{InstallState, StatusView};
+use updraft_api::views::{InstallState, StatusView};
 use updraft_test_support::small_disk::{SmallDisk, fill};
 use updraft_tests::cluster::has_installed;
 use updraft_tests::crash::campaign::{CrashStats, ScenarioRun};

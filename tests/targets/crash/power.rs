@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
-use updraft::engine::io::{InstallState, JournalEntry};
+use updraft_engine::io::{InstallState, JournalEntry};
 use updraft_protocol::digest::Digest;
 use updraft_tests::cluster::tree;
 use updraft_tests::crash::campaign::{CrashStats, ScenarioRun};
@@ -145,7 +145,7 @@ fn reported(rig: &CrashRig, state: &Path) -> Option<String> {
             fs::copy(state.join(name), copy.path().join(name)).expect("readable");
         }
     }
-    let database = updraft::StateDb::open(&copy.path().join("state.db")).expect("a database");
+    let database = updraft_store::state::StateDb::open(&copy.path().join("state.db")).expect("a database");
     let is_under_way = |line: JournalEntry| {
         use InstallState::{Armed, Probation, RollingBack, Switched};
         matches!(line.state, Armed | Switched | Probation | RollingBack)

@@ -17,7 +17,7 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use updraft::control::views::InstallState;
+use updraft_api::views::InstallState;
 use updraft_tests::cluster::{Cluster, TestNode, status, until};
 use updraft_tests::noise;
 

@@ -3,11 +3,11 @@
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use updraft::control::fleet::{FleetOrder, FleetRequest, FleetView, MachineState};
-use updraft::control::messages::ApiRequest;
-use updraft::engine::Engine;
-use updraft::engine::io::{Effect, Input, NodeRecord, Now, SavedState, SwarmInput};
-use updraft::engine::publish::policy::add_offer;
+use updraft_api::fleet::{FleetOrder, FleetRequest, FleetView, MachineState};
+use updraft_api::messages::ApiRequest;
+use updraft_engine::Engine;
+use updraft_engine::io::{Effect, Input, NodeRecord, Now, SavedState, SwarmInput};
+use updraft_engine::publish::policy::add_offer;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::names::{Channel, Platform};
 use updraft_protocol::node_status::{ClosedGate, NodeStatus, ProductRecord};

@@ -4,7 +4,7 @@
 use cap::Cap;
 use mimalloc::MiMalloc;
 use tokio::sync::Mutex;
-use updraft::descriptors;
+use updraft_platform::descriptors;
 
 mod idle;
 mod large_fleet;

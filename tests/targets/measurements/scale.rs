@@ -8,7 +8,7 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use updraft::control::views::{InstallState, StatusView};
+use updraft_api::views::{InstallState, StatusView};
 use updraft_protocol::digest::Digest;
 use updraft_tests::cluster::{Cluster, TestNode, head_version, status};
 use updraft_tests::noise;

@@ -8,7 +8,7 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use updraft::engine::publish::retire::KEPT_VERSIONS;
+use updraft_engine::publish::retire::KEPT_VERSIONS;
 use updraft_tests::cluster::{Cluster, DEADLINE, TestNode, has_installed, until, until_found};
 use updraft_tests::noise;
 use updraft_tests::process::memory;

@@ -12,10 +12,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use updraft::engine::io::{InstallState, JournalEntry};
-use updraft::{InstallDir, PackOptions, StateDb, pack};
+use updraft_archive::{PackOptions, pack};
+use updraft_engine::io::{InstallState, JournalEntry};
+use updraft_installer::InstallDir;
 use updraft_protocol::release::{ArtifactFormat, Release};
 use updraft_simulation::repository::release_of;
+use updraft_store::state::StateDb;
 use updraft_tests::cluster::has_installed;
 use updraft_tests::noise;
 use updraft_tests::process::{

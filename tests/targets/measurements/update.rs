@@ -10,10 +10,11 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use updraft::engine::install::release_dir;
-use updraft::engine::io::PatchStep;
-use updraft::{ArtifactIndex, InstallDir, PackOptions, PatchFile, make_patch, pack};
+use updraft_archive::{ArtifactIndex, PackOptions, PatchFile, make_patch, pack};
 use updraft_delta::tree::TemporarySpace;
+use updraft_engine::install::release_dir;
+use updraft_engine::io::PatchStep;
+use updraft_installer::InstallDir;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::patch::Patch;
 use updraft_protocol::release::{ArtifactFormat, ManifestRef, Release};

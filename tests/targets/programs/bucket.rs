@@ -6,8 +6,8 @@ use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use updraft::control::failover::FailoverRole;
-use updraft::control::views::StatusView;
+use updraft_api::failover::FailoverRole;
+use updraft_api::views::StatusView;
 use updraft_test_support::object_store::{FakeObjectStore, FakeRoleService, IP, SeaweedFs, give_credentials, ports};
 use updraft_tests::cluster::has_installed;
 use updraft_tests::noise;

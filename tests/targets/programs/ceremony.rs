@@ -208,8 +208,7 @@ fn a_new_root_outlives_restarts_of_the_seed() {
     seed.restart();
     let after = seed.status().repository.clone();
     assert_eq!(after.root_version, 3);
-    let version =
-        |view: &updraft::control::views::RepositoryView| view.head.as_ref().map(|head| head.timestamp_version);
+    let version = |view: &updraft_api::views::RepositoryView| view.head.as_ref().map(|head| head.timestamp_version);
     assert!(version(&after) >= version(&before));
     publish(&seed.data_dir, &tree(scratch.path()), "app", "1.0.0").succeeded();
 }

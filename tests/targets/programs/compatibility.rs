@@ -15,7 +15,7 @@ use rusqlite::Connection;
 use serde_json::Value;
 use tar::Archive;
 use tempfile::TempDir;
-use updraft::control::views::StatusView;
+use updraft_api::views::StatusView;
 use updraft_protocol::ticket::Ticket;
 use updraft_tests::cluster::has_installed;
 use updraft_tests::http;

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use updraft::this_platform;
+use updraft_config::this_platform;
 use updraft_tests::http;
 use updraft_tests::process::{NodeProcess, plain, run_to_end, seed, until, write};
 

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use tempfile::TempDir;
-use updraft::control::views::{GateVerdict, GateView, InstallState, StatusView, SubscriptionView};
+use updraft_api::views::{GateVerdict, GateView, InstallState, StatusView, SubscriptionView};
 use updraft_tests::cluster::has_installed;
 use updraft_tests::process::{NodeProcess, TestProgram, plain, script, seed, until, write};
 

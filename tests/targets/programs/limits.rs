@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use serde_json::Value;
 use tempfile::TempDir;
-use updraft::control::views::StatusView;
+use updraft_api::views::StatusView;
 use updraft_tests::process::{NodeProcess, until, write};
 use updraft_tests::{http, noise};
 

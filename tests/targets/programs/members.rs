@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use serde_json::Value;
-use updraft::control::views::Refusal;
+use updraft_api::views::Refusal;
 use updraft_tests::process::{NodeProcess, plain, seed, until, write};
 
 use crate::PROGRAM;

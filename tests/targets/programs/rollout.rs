@@ -4,13 +4,14 @@
 use std::path::Path;
 use std::time::Duration;
 
-use updraft::control::channels::{ChannelChangeView, ChannelRequest, ChannelRow, ChannelsView};
-use updraft::control::fleet::{FleetRequest, FleetView, MachineState};
-use updraft::control::messages::{ApiRequest, ErrorBody};
-use updraft::engine::install::plan::GateName;
-use updraft::engine::io::{ActivationSettings, HealthPolicy, HealthProbe};
-use updraft::engine::publish::policy::{ChannelChange, ChannelSettings, SettingUpdate};
-use updraft::{NodeConfig, RunningNode, SubscriptionConfig};
+use updraft_api::channels::{ChannelChangeView, ChannelRequest, ChannelRow, ChannelsView};
+use updraft_api::fleet::{FleetRequest, FleetView, MachineState};
+use updraft_api::messages::{ApiRequest, ErrorBody};
+use updraft_config::{NodeConfig, SubscriptionConfig};
+use updraft_daemon::runtime::RunningNode;
+use updraft_engine::install::plan::GateName;
+use updraft_engine::io::{ActivationSettings, HealthPolicy, HealthProbe};
+use updraft_engine::publish::policy::{ChannelChange, ChannelSettings, SettingUpdate};
 use updraft_protocol::names::Channel;
 use updraft_tests::cluster::{Cluster, DEADLINE, call, has_installed, product, running, status, subscription, until};
 use updraft_tests::process::{self, NodeProcess, installing_peer, plain, seed, write};

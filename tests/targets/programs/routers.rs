@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Instant;
 
 use serde_json::Value;
-use updraft::control::views::StatusView;
+use updraft_api::views::StatusView;
 use updraft_tests::noise;
 use updraft_tests::process::{NodeProcess, print_note, until, write};
 use updraft_tests::routers::{ForwardingProtocol, RouterKind, TestInternet, find_miniupnpd};

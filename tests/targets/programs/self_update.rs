@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
-use updraft::control::fleet::{FleetProduct, FleetRequest, FleetView};
-use updraft::control::messages::ApiRequest;
-use updraft::control::views::{InstallState, StatusView, SubscriptionView};
+use updraft_api::fleet::{FleetProduct, FleetRequest, FleetView};
+use updraft_api::messages::ApiRequest;
+use updraft_api::views::{InstallState, StatusView, SubscriptionView};
 use updraft_protocol::outcome::InstallOutcome;
 use updraft_tests::cluster::has_installed;
 use updraft_tests::process::{ChildProcess, NodeProcess, plain, print_note, seed, until, write};

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use tempfile::TempDir;
-use updraft::control::views::{InstallState, StatusView, SubscriptionView};
+use updraft_api::views::{InstallState, StatusView, SubscriptionView};
 use updraft_tests::cluster::has_installed;
 use updraft_tests::machine::SystemdMachine;
 use updraft_tests::process::{NodeProcess, print_note, script, seed, until, write};

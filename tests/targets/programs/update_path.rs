@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use updraft::control::views::{StatusView, SubscriptionView, TransferProgress};
+use updraft_api::views::{StatusView, SubscriptionView, TransferProgress};
 use updraft_test_support::relay::TcpRelay;
 use updraft_tests::cluster::{has_installed, tree};
 use updraft_tests::noise;

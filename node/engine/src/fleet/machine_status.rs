@@ -204,11 +204,12 @@ pub fn machine_status<'a>(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use semver::Version;
     use updraft_protocol::digest::Digest;
     use updraft_protocol::outcome::{InstallReport, InstallResult};
     use updraft_protocol::rollout::ChannelPause;
+
+    use super::*;
 
     const EPOCH: UtcTime = UtcTime::EPOCH;
 

@@ -83,8 +83,9 @@ impl MaintenanceSchedule {
 mod tests {
     use std::collections::BTreeSet;
 
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn window(days: &str, from: &str, to: &str) -> TimeWindow {
         let time = |text: &str| text.parse().expect("a time");

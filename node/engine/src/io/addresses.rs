@@ -102,8 +102,9 @@ fn is_subnet_v6(own: IpAddr, ip: Ipv6Addr) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn own(addresses: &[&str]) -> BTreeSet<IpAddr> {
         addresses.iter().map(|address| address.parse().expect("an address")).collect()

@@ -115,8 +115,9 @@ impl TokenBucket {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     const RATE: TokenRate = TokenRate { per_second: 100, burst: 3 };
 

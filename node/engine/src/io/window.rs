@@ -258,8 +258,9 @@ fn next_boundary(zone: &ZoneOffsets, minutes: &[u16], at: i64) -> Option<i64> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     const CAPS: RateCaps = RateCaps { upload_bytes_per_second: Some(1), download_bytes_per_second: None };
 

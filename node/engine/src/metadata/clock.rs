@@ -130,8 +130,9 @@ impl ClockState {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn at(seconds: i64) -> UtcTime {
         build_date().plus_seconds(1_000_000 + seconds)

@@ -50,8 +50,9 @@ pub(super) fn refusal_backoff_ms(refusal: Refusal, is_bootstrap: bool, rng: &mut
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use rand::SeedableRng as _;
+
+    use super::*;
 
     #[test]
     fn backoff_doubles_up_to_its_bound_and_has_jitter() {

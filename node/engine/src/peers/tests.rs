@@ -5,11 +5,12 @@ mod hole_punching;
 mod members;
 mod reachability;
 
+use rand::SeedableRng as _;
+use updraft_protocol::transfer::ControlMessage;
+
 use super::backoff::URGENT_BACKOFF_MS;
 use super::session::ROOT_RETRY_MS;
 use super::*;
-use rand::SeedableRng as _;
-use updraft_protocol::transfer::ControlMessage;
 
 fn peer(n: u8) -> PeerId {
     PeerId::from_bytes(&[n; 8]).expect("in bounds")

@@ -9,11 +9,11 @@ use clap::Args;
 use semver::Version;
 use updraft_protocol::names::{Product, parse_version};
 use updraft_protocol::tuf::RoleName;
+use updraft_publisher::ceremony::{ProductKeys, TrustChange};
+use updraft_publisher::keys::KeyStore;
 
 use super::super::CommandError;
 use super::{ChangeFlags, public_key};
-use crate::publisher::ceremony::{ProductKeys, TrustChange};
-use crate::publisher::keys::KeyStore;
 
 #[derive(Debug, Args)]
 #[command(mut_arg("signers", |signers| signers.requires("apply")))]

@@ -1,16 +1,16 @@
 //! Channels and their changes as text.
 
+use updraft_api::channels::{ChannelChangeView, ChannelRow, ChannelsView};
+use updraft_daemon::legacy;
+use updraft_engine::fleet::controller::{FAILED_EVERYWHERE, OfferCondition};
+use updraft_engine::fleet::impact::{AffectedMachines, MachineEffect};
+use updraft_engine::fleet::rollout_summary::{ChannelHealth, OfferSummary, StageState};
+use updraft_engine::fleet::tally::InstallTally;
+use updraft_engine::publish::policy::{halt_text, target_text};
 use updraft_protocol::units::duration_text;
 
 use crate::cli::output::{Painter, Style, printable};
 use crate::cli::table::{Cell, Table};
-use crate::control::channels::{ChannelChangeView, ChannelRow, ChannelsView};
-use crate::engine::fleet::controller::{FAILED_EVERYWHERE, OfferCondition};
-use crate::engine::fleet::impact::{AffectedMachines, MachineEffect};
-use crate::engine::fleet::rollout_summary::{ChannelHealth, OfferSummary, StageState};
-use crate::engine::fleet::tally::InstallTally;
-use crate::engine::publish::policy::{halt_text, target_text};
-use crate::legacy;
 
 pub(super) fn render_change(view: &ChannelChangeView, painter: Painter) -> String {
     let name = format!("{}:{}", view.channel.product, view.channel.channel);

@@ -9,20 +9,20 @@ use clap::Args;
 use semver::Version;
 use serde::Serialize;
 use serde_json::Value;
+use updraft_api::channels::{ChannelRow, ChannelsView};
+use updraft_api::client::{ApiClient, decode};
+use updraft_api::fleet::{
+    FleetNode, FleetOrder, FleetProduct, FleetRequest, FleetView, GateName, MAX_LISTED_NODES, MachineState,
+};
+use updraft_api::messages::{ApiRequest, PublishRequest};
+use updraft_api::views::Schema;
+use updraft_engine::fleet::rollout_summary::{OfferSummary, StageState};
 use updraft_protocol::names::{Channel, Product, parse_version};
 use updraft_protocol::units::parse_duration;
 
 use super::{ChannelSpec, parse_percent, parse_spec};
 use crate::cli::output::printable;
 use crate::cli::{CommandError, ExitCode, GlobalArgs, Output, fleet};
-use crate::control::channels::{ChannelRow, ChannelsView};
-use crate::control::client::{ApiClient, decode};
-use crate::control::fleet::{
-    FleetNode, FleetOrder, FleetProduct, FleetRequest, FleetView, GateName, MAX_LISTED_NODES, MachineState,
-};
-use crate::control::messages::{ApiRequest, PublishRequest};
-use crate::control::views::Schema;
-use crate::engine::fleet::rollout_summary::{OfferSummary, StageState};
 
 pub(in crate::cli) const DEFAULT_TIMEOUT: &str = "30m";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -9,11 +9,11 @@ use std::sync::Mutex;
 use axum::http::{HeaderMap, Method, header};
 use data_encoding::HEXLOWER;
 use tokio::sync::watch;
+use updraft_gateway::has_local_host;
+use updraft_platform::lock::lock;
 use updraft_protocol::digest::Digest;
 
 use super::proxy::SignOnProxy;
-use crate::common::lock::lock;
-use crate::gateway::has_local_host;
 
 /// Maximum number of logged-in browsers. A new login evicts the oldest.
 const MAX_SESSIONS: usize = 16;

@@ -30,8 +30,9 @@ pub(super) const FILES: &[(&str, &str, &str)] = &[
 
 #[cfg(test)]
 mod tests {
+    use updraft_engine::install::plan::GateName;
+
     use super::*;
-    use crate::engine::install::plan::GateName;
 
     #[test]
     fn the_page_explains_every_gate() {

@@ -10,15 +10,14 @@ use axum::Router;
 use axum::http::{HeaderMap, HeaderName};
 use clap::Args;
 use tokio_util::sync::CancellationToken;
+use updraft_http::connections::ConnectionTable;
+use updraft_platform::access;
+use updraft_platform::local::ControlListener;
+use updraft_platform::tasks::spawn;
 use url::{Position, Url};
 
 use super::auth::AuthFailure;
 use crate::cli::CommandError;
-use crate::common::connections::ConnectionTable;
-use crate::common::tasks::spawn;
-use crate::gateway;
-use crate::platform::access;
-use crate::platform::local::ControlListener;
 
 /// Maximum number of connections from the proxy. At the limit, a new one evicts the one that was idle the longest.
 const MAX_CONNECTIONS: usize = 256;
@@ -77,7 +76,7 @@ pub(super) async fn serve(listener: &mut ControlListener, routes: Router) {
     let slots = ConnectionTable::new(MAX_CONNECTIONS);
     loop {
         match listener.accept().await {
-            Ok(stream) => drop(spawn(gateway::serve_connection(
+            Ok(stream) => drop(spawn(updraft_gateway::serve_connection(
                 stream,
                 slots.add(None),
                 routes.clone(),

@@ -13,18 +13,18 @@ use axum::response::{IntoResponse as _, Response};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::sync::Mutex;
+use updraft_api::client::ApiClient;
+use updraft_api::messages::ApiRequest as NodeRequest;
+use updraft_api::routes::decode;
+use updraft_daemon::doctor::{self, DoctorFinding};
+use updraft_engine::publish::policy::ChannelChange;
+use updraft_gateway::{error_response, json};
+use updraft_platform::tasks::blocking;
 
 use super::super::CommandError;
 use super::auth::{AuthFailure, DashboardAuth};
 use super::page::FILES;
 use super::proxy::SignOnProxy;
-use crate::common::tasks::blocking;
-use crate::control::client::ApiClient;
-use crate::control::messages::ApiRequest as NodeRequest;
-use crate::control::routes::decode;
-use crate::doctor::{self, DoctorFinding};
-use crate::engine::publish::policy::ChannelChange;
-use crate::gateway::{error_response, json};
 
 /// Maximum size of a request body, which holds a login code or the reason for a pause.
 const MAX_BODY_BYTES: usize = 4_096;

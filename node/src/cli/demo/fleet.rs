@@ -11,12 +11,12 @@ use std::time::{Duration, Instant};
 use serde::de::DeserializeOwned;
 use tokio::process::{Child, Command};
 use tokio::time::sleep;
+use updraft_api::client::ApiClient;
+use updraft_api::messages::ApiRequest;
+use updraft_platform::process::ProcessGroup;
+use updraft_platform::tasks::blocking;
 
 use super::super::CommandError;
-use crate::common::tasks::blocking;
-use crate::control::client::ApiClient;
-use crate::control::messages::ApiRequest;
-use crate::platform::process::ProcessGroup;
 
 /// Name of the demo's seed node, at which the demo runs all its commands.
 pub(super) const SEED: &str = "seed";

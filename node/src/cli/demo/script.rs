@@ -5,16 +5,16 @@ use std::fs;
 use std::time::Instant;
 
 use serde_json::json;
+use updraft_api::channels::ChannelsView;
+use updraft_api::fleet::{FleetRequest, FleetView};
+use updraft_api::messages::ApiRequest;
+use updraft_api::views::{InstallState, StatusView};
 use updraft_protocol::units::bytes;
 
 use super::super::dashboard::{DashboardAction, DashboardServer};
 use super::super::output::{Style, shell_quote};
 use super::super::{CommandError, Output};
 use super::fleet::{DemoFleet, SEED, failed};
-use crate::control::channels::ChannelsView;
-use crate::control::fleet::{FleetRequest, FleetView};
-use crate::control::messages::ApiRequest;
-use crate::control::views::{InstallState, StatusView};
 
 const STEPS: [&str; 5] = [
     "Machines share a release peer to peer",

@@ -1,16 +1,16 @@
 //! The subcommands of `updraft fleet`, which act on single machines.
 
 use clap::{Args, Subcommand};
+use updraft_api::fleet::FleetView;
+use updraft_api::members::AdmitRequest;
+use updraft_api::messages::ApiRequest;
+use updraft_api::register::{AdmitView, MachineChange, MachineChangeView};
 use updraft_protocol::members::Refusal;
 use updraft_protocol::node_status::{InvalidLabel, Label};
 
 use crate::cli::output::{Painter, printable};
 use crate::cli::table::{Cell, Table};
 use crate::cli::{CommandError, ExitCode, GlobalArgs, Output, api};
-use crate::control::fleet::FleetView;
-use crate::control::members::AdmitRequest;
-use crate::control::messages::ApiRequest;
-use crate::control::register::{AdmitView, MachineChange, MachineChangeView};
 
 #[derive(Debug, Args)]
 pub(crate) struct MachineName {

@@ -1,13 +1,13 @@
 //! `updraft key rotate` and `revoke`: drafts the metadata change, and signs it with the local keys.
 
 use clap::Args;
+use updraft_daemon::runtime::startup::inspect;
 use updraft_protocol::tuf::{RoleName, TopRole, TrustedMetadata};
+use updraft_publisher::ceremony::{ChangeError, revocation, rotation};
+use updraft_publisher::keys::{KeyStore, KeysError};
 
 use super::super::ceremony::{self, ChangeFlags, public_key};
 use super::super::{CommandError, GlobalArgs, Output};
-use crate::publisher::ceremony::{ChangeError, revocation, rotation};
-use crate::publisher::keys::{KeyStore, KeysError};
-use crate::runtime::startup::inspect;
 
 #[derive(Debug, Args)]
 pub(crate) struct RotateArgs {

@@ -3,10 +3,11 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use updraft_api::messages::ApiRequest;
+use updraft_api::views::{Refusal, StatusView};
+use updraft_daemon::runtime::api::views::refusal_text;
+
 use crate::cli::{CommandError, Output, api};
-use crate::control::messages::ApiRequest;
-use crate::control::views::{Refusal, StatusView};
-use crate::runtime::api::views::refusal_text;
 
 /// Time within which a new machine must reach the repository.
 const ENROLMENT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -61,8 +62,9 @@ pub(super) fn wait(data_dir: &Path, output: &mut Output) -> Result<(), CommandEr
 
 #[cfg(test)]
 mod tests {
+    use updraft_api::test_util::sample_status;
+
     use super::*;
-    use crate::control::tests::sample_status;
 
     #[test]
     fn only_a_final_refusal_fails_and_only_a_machine_with_metadata_may_be_offline() {

@@ -1,12 +1,12 @@
+use updraft_config::text::{ListenAddress, RateLimit, SocketOrOff, TicketText};
 use updraft_protocol::digest::Digest;
 
 use super::*;
-use crate::config::text::{ListenAddress, RateLimit, SocketOrOff, TicketText};
 
 /// The file of a peer after `updraft setup` with these flags.
 fn set_up(data_dir: &Path, flags: ConfigLayer) -> Result<String, CommandError> {
     let data_dir = Some(data_dir.to_owned());
-    merged_text(&config::load(ConfigLayer { data_dir, role: Some(NodeRole::Peer), ..flags }).expect("valid"))
+    merged_text(&updraft_config::load(ConfigLayer { data_dir, role: Some(NodeRole::Peer), ..flags }).expect("valid"))
 }
 
 #[test]
@@ -24,8 +24,8 @@ fn the_flags_are_written_to_the_file() {
         ]),
         ..ConfigLayer::default()
     };
-    let config = config::load(flags.clone()).expect("valid");
-    let file = config::file::parse(&merged_text(&config).expect("there is no file")).expect("valid");
+    let config = updraft_config::load(flags.clone()).expect("valid");
+    let file = updraft_config::file::parse(&merged_text(&config).expect("there is no file")).expect("valid");
     assert_eq!(ConfigLayer { data_dir: flags.data_dir.clone(), ..file }, flags);
 }
 
@@ -149,7 +149,7 @@ fn root_creates_the_directories_of_its_command_line_and_none_of_the_nodes_file()
     let prepared = |subscriptions| {
         let data_dir = Some(data_dir.clone());
         let flags = ConfigLayer { data_dir, role: Some(NodeRole::Peer), subscriptions, ..ConfigLayer::default() };
-        prepare_directories(&config::load(flags).expect("valid"))
+        prepare_directories(&updraft_config::load(flags).expect("valid"))
     };
     let named = |directory: &Path| {
         Some(vec![SubscriptionConfig::parse_install(&format!("app={}", directory.display())).expect("valid")])

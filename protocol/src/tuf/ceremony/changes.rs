@@ -5,13 +5,12 @@ use std::fmt;
 
 use semver::Version;
 
-use crate::key::{KeyId, PublicKey};
-use crate::names::Product;
-use crate::time::UtcTime;
-
 use super::super::delegation::{DelegatedRole, Delegations};
 use super::super::part::RoleName;
 use super::super::role::{Root, RootRoles, Targets, TopRole};
+use crate::key::{KeyId, PublicKey};
+use crate::names::Product;
+use crate::time::UtcTime;
 
 /// One thing that a ceremony changes.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]

@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::canonical;
-use crate::limits::MAX_CEREMONY_BYTES;
-
 use super::super::part::RoleName;
 use super::{Ceremony, CeremonyError};
+use crate::canonical;
+use crate::limits::MAX_CEREMONY_BYTES;
 
 /// The value of the file's `type` field.
 const KIND: &str = "updraft-ceremony";

@@ -4,10 +4,10 @@ use std::fs;
 use std::path::PathBuf;
 
 use semver::Version;
-use updraft::control::views::{InstallState, StatusView};
-use updraft::engine::io::{InstallDirection, InstalledRelease, JournalEntry};
-use updraft::{StateDb, StateError};
+use updraft_api::views::{InstallState, StatusView};
+use updraft_engine::io::{InstallDirection, InstalledRelease, JournalEntry};
 use updraft_protocol::digest::Digest;
+use updraft_store::state::{StateDb, StateError};
 
 use super::super::saves::unsigned;
 use super::super::scenario::{CrashScenario, LOOPING, MAX_ATTEMPTS, UNHEALTHY};

@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::process::{Child, Command, Stdio};
 
 use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
-use updraft::control::views::StatusView;
+use updraft_api::views::StatusView;
 use updraft_tests::process::{NodeProcess, run_to_end, until};
 use updraft_tests::self_update::{status, until_status};
 

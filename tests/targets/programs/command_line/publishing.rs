@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use serde_json::Value;
-use updraft::control::client::ApiClient;
-use updraft::control::messages::ApiRequest;
-use updraft::control::results::PublishView;
+use updraft_api::client::ApiClient;
+use updraft_api::messages::ApiRequest;
+use updraft_api::results::PublishView;
 use updraft_tests::noise;
 use updraft_tests::process::{NodeProcess, installing_peer, seed, write};
 

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use updraft::control::views::{InstallState, StatusView};
+use updraft_api::views::{InstallState, StatusView};
 use updraft_tests::cluster::has_installed;
 use updraft_tests::process::{until, write};
 

@@ -4,10 +4,11 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use updraft::control::messages::ApiRequest;
-use updraft::control::results::{FetchView, PublishView};
-use updraft::control::views::StatusView;
-use updraft::{NodeRole, start};
+use updraft_api::messages::ApiRequest;
+use updraft_api::results::{FetchView, PublishView};
+use updraft_api::views::StatusView;
+use updraft_config::NodeRole;
+use updraft_daemon::runtime::start;
 use updraft_protocol::units::bytes;
 use updraft_tests::cluster::{
     Cluster, call, config, has_installed, head_version, product, status, tree, until, until_found,

@@ -3,12 +3,12 @@
 use std::fs;
 
 use serde_json::Value;
-use updraft::control::channels::ChannelRequest;
-use updraft::control::messages::ApiRequest;
-use updraft::control::views::StatusView;
-use updraft::engine::io::{ActivationSettings, HealthPolicy, HealthProbe, PreInstallHook};
-use updraft::engine::publish::policy::{ChannelChange, ChannelSettings};
-use updraft::{NodeConfig, SubscriptionConfig};
+use updraft_api::channels::ChannelRequest;
+use updraft_api::messages::ApiRequest;
+use updraft_api::views::StatusView;
+use updraft_config::{NodeConfig, SubscriptionConfig};
+use updraft_engine::io::{ActivationSettings, HealthPolicy, HealthProbe, PreInstallHook};
+use updraft_engine::publish::policy::{ChannelChange, ChannelSettings};
 use updraft_protocol::names::Channel;
 use updraft_tests::cluster::{Cluster, call, has_installed, product, subscription, until};
 use updraft_tests::process::write;

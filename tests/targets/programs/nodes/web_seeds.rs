@@ -1,7 +1,7 @@
 //! Real nodes whose neighbours bring nothing fetch from HTTP servers, and from each other what one of them got.
 
-use updraft::NodeConfig;
-use updraft::control::views::StatusView;
+use updraft_api::views::StatusView;
+use updraft_config::NodeConfig;
 use updraft_tests::cluster::{Cluster, until, until_found};
 use updraft_tests::{http, noise};
 

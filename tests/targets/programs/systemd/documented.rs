@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
-use updraft::control::views::StatusView;
+use updraft_api::views::StatusView;
 use updraft_tests::cluster::has_installed;
 use updraft_tests::machine::SystemdMachine;
 use updraft_tests::process::{CommandRun, NodeProcess, plain, script, seed, until, write};

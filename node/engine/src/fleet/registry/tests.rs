@@ -1,11 +1,12 @@
 //! Tests of the records that the node registry keeps and forgets.
 
-use super::*;
 use semver::Version;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::names::Channel;
 use updraft_protocol::node_status::ProductRecord;
 use updraft_protocol::outcome::InstallOutcome;
+
+use super::*;
 
 fn peer(number: u32) -> PeerId {
     PeerId::from_bytes(&number.to_be_bytes()).expect("a valid length")

@@ -125,8 +125,9 @@ impl PieceProgress {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use updraft_protocol::manifest::ManifestBuilder;
+
+    use super::*;
 
     #[test]
     fn a_released_block_is_revealed_again_and_a_stored_one_is_not() {

@@ -1,9 +1,10 @@
 //! Tests of the effective limit at any time, and that it lasts exactly until its stated end.
 
+use proptest::prelude::*;
+
 use super::*;
 use crate::io::ZoneOffsets;
 use crate::io::window::{DAY_S, LOOK_AHEAD_S};
-use proptest::prelude::*;
 
 const MIB: u64 = 1 << 20;
 

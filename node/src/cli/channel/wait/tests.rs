@@ -1,4 +1,7 @@
 use serde_json::json;
+use updraft_engine::fleet::rollout_summary::{RolloutSummary, StageCounts};
+use updraft_engine::fleet::tally::InstallTally;
+use updraft_engine::publish::policy::add_offer;
 use updraft_protocol::legacy::ReleasePointer;
 use updraft_protocol::rollout::{ChannelPause, ChannelPolicy};
 use updraft_protocol::time::UtcTime;
@@ -6,9 +9,6 @@ use updraft_protocol::time::UtcTime;
 use super::WaitResult::{Failed, Paused, Replaced, Succeeded};
 use super::*;
 use crate::cli::output::capture;
-use crate::engine::fleet::rollout_summary::{RolloutSummary, StageCounts};
-use crate::engine::fleet::tally::InstallTally;
-use crate::engine::publish::policy::add_offer;
 
 const VERSION: Version = Version::new(1, 1, 0);
 const NOW: UtcTime = UtcTime::EPOCH;

@@ -1,7 +1,7 @@
 use axum::body::Body;
+use updraft_platform::local;
 
 use super::*;
-use crate::platform::local;
 
 /// A dashboard of a directory without a node.
 fn dashboard(may_change: bool) -> (tempfile::TempDir, DashboardState) {

@@ -1,11 +1,11 @@
 //! Tests of how a seed spends its uplink.
 
+use std::collections::BTreeSet;
+use std::sync::LazyLock;
+
 use rand::SeedableRng as _;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::ManifestBuilder;
-
-use std::collections::BTreeSet;
-use std::sync::LazyLock;
 
 use super::*;
 use crate::transfer::fetch::availability::PeerSupply;

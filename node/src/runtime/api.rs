@@ -1,9 +1,0 @@
-//! The node's responses to the local API and to the HTTP server.
-
-pub(super) mod calls;
-pub(super) mod fleet;
-pub(super) mod http_backend;
-mod installs;
-pub(crate) mod remote;
-pub(crate) mod trust;
-pub(crate) mod views;
