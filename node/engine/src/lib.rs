@@ -5,7 +5,7 @@
 //! start. So a test can run thousands of engines in virtual time, and replay any of it.
 //!
 //! The folders follow the stages of an update. Each imports only folders above it in this list
-//! (`tests/targets/architecture.rs` checks that):
+//! (`node/tests/architecture.rs` checks that):
 //!
 //! | folder | what it decides |
 //! |---|---|

@@ -1,5 +1,5 @@
 //! A machine that joins and has no metadata yet, so that it goes by its ticket. Tests of whole fleets are in
-//! `tests/targets/decisions/members.rs`.
+//! `tests/simulation/tests/decisions/members.rs`.
 
 use updraft_protocol::key::SigningKey;
 use updraft_protocol::limits::MAX_REVOCATIONS;

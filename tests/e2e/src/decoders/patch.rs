@@ -9,7 +9,7 @@ use updraft_delta::tree::{
 };
 
 #[allow(clippy::cast_possible_truncation, reason = "the crate of this file allows it")]
-#[path = "../../../protocol/delta/src/tests/programs.rs"]
+#[path = "../../../../protocol/delta/src/tests/programs.rs"]
 mod programs;
 
 use programs::{Architecture, Program};
@@ -18,9 +18,9 @@ use programs::{Architecture, Program};
 const MAX_NEW_BYTES: usize = 1 << 20;
 
 /// Streams of many compressors in two versions, and a patch that sees through them.
-const OLD_STREAMS: &[u8] = include_bytes!("../../../protocol/delta/tests/vectors/old");
-const NEW_STREAMS: &[u8] = include_bytes!("../../../protocol/delta/tests/vectors/new");
-const STREAMS_PATCH: &[u8] = include_bytes!("../../../protocol/delta/tests/vectors/patch");
+const OLD_STREAMS: &[u8] = include_bytes!("../../../../protocol/delta/tests/vectors/old");
+const NEW_STREAMS: &[u8] = include_bytes!("../../../../protocol/delta/tests/vectors/new");
+const STREAMS_PATCH: &[u8] = include_bytes!("../../../../protocol/delta/tests/vectors/patch");
 
 /// The position of the first stream in `OLD_STREAMS`.
 const ZIP_DATA_OFFSET: u8 = 30 + OLD_STREAMS[26] + OLD_STREAMS[28];

@@ -56,7 +56,7 @@ fn content(salt: &str, lines: usize) -> Vec<u8> {
 
 /// Has python-tuf read a repository; `memory` is a directory for what it learns.
 pub(super) fn read_with_python_tuf(url: &str, root: &Path, memory: &Path, targets: &[&str]) -> Value {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("targets/tuf_client.py");
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../clients/tuf_client.py");
     let mut command = Command::new("python3");
     command.arg(script).arg(url).arg(root).arg(memory).args(targets);
     run_to_end(&mut command, "python-tuf").succeeded().json()
@@ -132,8 +132,8 @@ fn health_and_metrics_are_served_by_a_seed_and_by_a_peer_configured_to() {
     is_documented(&format!("{fleet}{metrics}"));
 }
 
-const ALERTS: &str = include_str!("../../../docs/monitoring/updraft-alerts.yml");
-const DASHBOARD: &str = include_str!("../../../docs/monitoring/updraft-dashboard.json");
+const ALERTS: &str = include_str!("../../../../docs/monitoring/updraft-alerts.yml");
+const DASHBOARD: &str = include_str!("../../../../docs/monitoring/updraft-dashboard.json");
 
 #[test]
 #[ignore = "needs Prometheus"]
@@ -178,7 +178,7 @@ fn prometheus_scrapes_a_seed_and_understands_the_alert_rules_and_the_dashboard()
 
 /// `docs/metrics.md` has a row for every metric with its labels, and no other rows. `docs/monitoring` uses no others.
 fn is_documented(metrics: &str) {
-    const DOCS: &str = include_str!("../../../docs/metrics.md");
+    const DOCS: &str = include_str!("../../../../docs/metrics.md");
     let name = |row: &'static str| row.strip_prefix("| `").and_then(|row| row.split(['`', '{']).next());
     let rows: BTreeMap<&str, &str> = DOCS.lines().filter_map(|row| Some((name(row)?, row))).collect();
     let mut served = BTreeSet::new();

@@ -18,7 +18,7 @@ use updraft_tests::process::{
 
 use crate::PROGRAM;
 
-const PIPELINE: &str = include_str!("../../../docs/how-to/publish-from-ci.md");
+const PIPELINE: &str = include_str!("../../../../docs/how-to/publish-from-ci.md");
 
 /// Size of a release that is pushed while a process is killed: small enough for a slow machine, and many pieces.
 const LARGE_BYTES: usize = 24 << 20;

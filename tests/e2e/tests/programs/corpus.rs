@@ -14,7 +14,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use updraft_protocol::digest::Digest;
 use updraft_tests::decoders::{ALL, FuzzTarget, seeds};
 
-const FUZZ: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz");
+const FUZZ: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../fuzz");
 
 /// The folders with a decoder's files: its starting corpus, and inputs that once failed.
 const FOLDERS: [&str; 2] = ["corpus", "regressions"];

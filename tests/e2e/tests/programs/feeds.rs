@@ -98,8 +98,8 @@ fn swupdate_installs_from_a_peer_and_reports() {
 }
 
 /// A signature of [`FOR_TAURI`], as `tauri build` writes it, and the public key of the app.
-const SIGNATURE: &str = include_str!("../../clients/tauri/app.sig");
-const PUBLIC_KEY: &str = include_str!("../../clients/tauri/app.pub");
+const SIGNATURE: &str = include_str!("../../../clients/tauri/app.sig");
+const PUBLIC_KEY: &str = include_str!("../../../clients/tauri/app.pub");
 const FOR_TAURI: &str = "the new version";
 
 fn signed_for_tauri() -> FeedPeer {

@@ -24,7 +24,7 @@ use updraft_tests::self_update::until_status;
 
 use crate::PROGRAM;
 
-const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/compatibility");
+const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../compatibility");
 
 /// The data directories of the recorded nodes.
 const SEED: &str = "seed";
@@ -244,6 +244,6 @@ fn every_setting_means_what_it_meant() {
 fn the_schemas_describe_what_was_recorded() {
     let clients = crate::clients::clients(&["validators/openapi_spec_validator"]);
     let mut command = Command::new("python3");
-    command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/targets/schemas.py")).args(recordings());
+    command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/../clients/schemas.py")).args(recordings());
     run_to_end(command.env("PYTHONPATH", clients.join("validators")), "the validators").succeeded();
 }

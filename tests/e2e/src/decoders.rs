@@ -2,7 +2,7 @@
 //!
 //! A body asserts invariants for any input: decoded values survive a round trip, canonical formats have one encoding,
 //! refused input changes nothing, and accepted input is signed. `tests/fuzz` feeds the bodies with generated input;
-//! `tests/targets/programs/corpus.rs` feeds them with the saved corpus on every test run. A body is deterministic: it
+//! `tests/e2e/tests/programs/corpus.rs` feeds them with the saved corpus on every test run. A body is deterministic: it
 //! depends on its argument alone.
 
 mod archive;

@@ -6,7 +6,7 @@ use updraft_tests::process::{NodeProcess, until, write};
 use crate::PROGRAM;
 use crate::signers::{SeedShell, block};
 
-const PAGE: &str = include_str!("../../../docs/how-to/find-a-library.md");
+const PAGE: &str = include_str!("../../../../docs/how-to/find-a-library.md");
 
 /// An invented advisory, for the local database of osv-scanner.
 const ADVISORY: &str = r#"{"id":"TEST-1","modified":"2026-01-01T00:00:00Z","affected":[{

@@ -11,7 +11,7 @@ use updraft_tests::process::{NodeProcess, plain, run_to_end, seed, write};
 
 use crate::PROGRAM;
 
-pub(super) const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients");
+pub(super) const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../clients");
 
 /// The directory of the installed clients. Panics unless each of `needed` is a path below it, or a command.
 pub(super) fn clients(needed: &[&str]) -> PathBuf {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use crate::compatibility::recordings;
 
-const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
 fn pages_in(directory: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(directory).expect("readable").flatten().map(|entry| entry.path());

@@ -15,8 +15,8 @@ use updraft_tests::process::{
 use crate::clients::clients;
 use crate::{ERROR, PROGRAM, USAGE};
 
-const PAGE: &str = include_str!("../../../docs/how-to/keep-keys-in-hardware.md");
-const CI_PAGE: &str = include_str!("../../../docs/how-to/publish-from-ci.md");
+const PAGE: &str = include_str!("../../../../docs/how-to/keep-keys-in-hardware.md");
+const CI_PAGE: &str = include_str!("../../../../docs/how-to/publish-from-ci.md");
 
 /// A signer with an ed25519 key in a file.
 const OPENSSL_SIGNER: &str = r"case $1 in

@@ -12,12 +12,13 @@ use updraft_tests::self_update::{program_of, stripped, until_status};
 
 use super::{PROGRAM, STAYS, subscription};
 
-const MANUAL: &str = include_str!("../../../../docs/how-to/run-as-a-service.md");
-const AFTER_INSTALL: &str = include_str!("../../../../node/packaging/after-install");
-const SEED: (&str, &str) = ("updraft-seed.service", include_str!("../../../../node/packaging/updraft-seed.service"));
-const PEER: (&str, &str) = ("updraft-peer.service", include_str!("../../../../node/packaging/updraft-peer.service"));
-const APP: (&str, &str) = ("updraft-app@.service", include_str!("../../../../node/packaging/updraft-app@.service"));
-const USER: (&str, &str) = ("updraft-user@.service", include_str!("../../../../node/packaging/updraft-user@.service"));
+const MANUAL: &str = include_str!("../../../../../docs/how-to/run-as-a-service.md");
+const AFTER_INSTALL: &str = include_str!("../../../../../node/packaging/after-install");
+const SEED: (&str, &str) = ("updraft-seed.service", include_str!("../../../../../node/packaging/updraft-seed.service"));
+const PEER: (&str, &str) = ("updraft-peer.service", include_str!("../../../../../node/packaging/updraft-peer.service"));
+const APP: (&str, &str) = ("updraft-app@.service", include_str!("../../../../../node/packaging/updraft-app@.service"));
+const USER: (&str, &str) =
+    ("updraft-user@.service", include_str!("../../../../../node/packaging/updraft-user@.service"));
 /// Settings with which a node takes no port that the test machine shares with others.
 const OWN_PORTS: &str = "listen = [\"/ip4/127.0.0.1/tcp/0\"]\nhttp = \"off\"\n";
 

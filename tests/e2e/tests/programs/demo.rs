@@ -10,7 +10,7 @@ use updraft_tests::process::{ChildProcess, plain, until};
 
 use crate::PROGRAM;
 
-const PICTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/dashboard.webp");
+const PICTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/dashboard.webp");
 /// If this variable is set, the test takes a new picture.
 const NEW_PICTURE: &str = "UPDRAFT_TEST_PICTURE";
 /// Texts that the picture shows. If the page does not show them any more, change this list and take a new picture.
