@@ -129,43 +129,44 @@ mod tests {
     use super::*;
 
     proptest! {
-        #[test]
-        fn every_bitmap_round_trips(held in proptest::collection::vec(any::<bool>(), 0..100)) {
-            let count = u32::try_from(held.len()).expect("short");
-            let mut bitmap = Bitmap::empty(count);
-            for (index, _) in (0..count).zip(&held).filter(|(_, held)| **held) {
-                prop_assert!(bitmap.set(index));
+            #[test]
+            fn every_bitmap_round_trips(held in proptest::collection::vec(any::<bool>(), 0..100)) {
+                let count = u32::try_from(held.len()).expect("short");
+                let mut bitmap = Bitmap::empty(count);
+                for (index, _) in (0..count).zip(&held).filter(|(_, held)| **held) {
+                    prop_assert!(bitmap.set(index));
+                }
+                prop_assert_eq!(Bitmap::from_bytes(bitmap.as_bytes(), count), Some(bitmap.clone()));
+                prop_assert_eq!(bitmap.ones() as usize, held.iter().filter(|held| **held).count());
+                prop_assert_eq!(bitmap.iter().count() + bitmap.iter_missing().count(), held.len());
             }
-            prop_assert_eq!(Bitmap::from_bytes(bitmap.as_bytes(), count), Some(bitmap.clone()));
-            prop_assert_eq!(bitmap.ones() as usize, held.iter().filter(|held| **held).count());
-            prop_assert_eq!(bitmap.iter().count() + bitmap.iter_missing().count(), held.len());
-        }
 
-        #[test]
-        fn the_difference_is_found_wherever_the_search_starts(
-            pairs in proptest::collection::vec(any::<(bool, bool)>(), 0..200),
-            start in 0u32..300,
-        ) {
-            let count = u32::try_from(pairs.len()).expect("short");
-            let (mut one, mut other) = (Bitmap::empty(count), Bitmap::empty(count));
-            for (index, (first, second)) in (0..count).zip(&pairs) {
-                if *first { one.set(index); }
-                if *second { other.set(index); }
+            #[test]
+            fn the_difference_is_found_wherever_the_search_starts(
+                pairs in proptest::collection::vec(any::<(bool, bool)>(), 0..200),
+                start in 0u32..300,
+            ) {
+                let count = u32::try_from(pairs.len()).expect("short");
+    let mut one = Bitmap::empty(count);
+    let mut other = Bitmap::empty(count);
+                for (index, (first, second)) in (0..count).zip(&pairs) {
+                    if *first { one.set(index); }
+                    if *second { other.set(index); }
+                }
+                let mut found: Vec<u32> = one.without(&other, start).collect();
+                found.sort_unstable();
+                let expected: Vec<u32> =
+                    (0..count).zip(&pairs).filter(|(_, (first, second))| *first && !second).map(|(index, _)| index).collect();
+                prop_assert_eq!(found, expected);
             }
-            let mut found: Vec<u32> = one.without(&other, start).collect();
-            found.sort_unstable();
-            let expected: Vec<u32> =
-                (0..count).zip(&pairs).filter(|(_, (first, second))| *first && !second).map(|(index, _)| index).collect();
-            prop_assert_eq!(found, expected);
-        }
 
-        #[test]
-        fn arbitrary_bytes_decode_only_if_canonical(bytes in proptest::collection::vec(any::<u8>(), 0..20), count in 0u32..170) {
-            if let Some(bitmap) = Bitmap::from_bytes(&bytes, count) {
-                prop_assert_eq!(bitmap.as_bytes(), &bytes[..]);
+            #[test]
+            fn arbitrary_bytes_decode_only_if_canonical(bytes in proptest::collection::vec(any::<u8>(), 0..20), count in 0u32..170) {
+                if let Some(bitmap) = Bitmap::from_bytes(&bytes, count) {
+                    prop_assert_eq!(bitmap.as_bytes(), &bytes[..]);
+                }
             }
         }
-    }
 
     #[test]
     fn a_full_bitmap_has_no_spare_bits() {

@@ -170,7 +170,8 @@ impl PublicKey {
     }
 
     fn new(keytype: &str, scheme: &SignatureScheme, public: String) -> Self {
-        let (keytype, scheme) = (keytype.to_owned(), scheme.as_str().to_owned());
+        let keytype = keytype.to_owned();
+        let scheme = scheme.as_str().to_owned();
         let keyval = KeyValue { public, other: BTreeMap::new() };
         Self::from(KeyObject { keytype, scheme, keyval, other: BTreeMap::new() })
     }
@@ -178,7 +179,7 @@ impl PublicKey {
     /// The 32 raw bytes of an ed25519 key, the inverse of [`PublicKey::ed25519`]. `None` for a key of another scheme.
     pub fn ed25519_bytes(&self) -> Option<[u8; 32]> {
         let bytes = HEXLOWER_PERMISSIVE.decode(self.public().as_bytes()).ok()?;
-        bytes.try_into().ok().filter(|_| self.scheme == SignatureScheme::Ed25519)
+        if self.scheme == SignatureScheme::Ed25519 { bytes.try_into().ok() } else { None }
     }
 
     /// The key id that signers use: SHA-256 of the canonical JSON of the key object.

@@ -205,7 +205,9 @@ fn check_kdf_cost(kdf: &Kdf) -> Result<(), KeyFileError> {
         Kdf::Scrypt(scrypt) => {
             let bytes = scrypt.cost_parameter.checked_mul(128 * u64::from(scrypt.block_size));
             if bytes.is_none_or(|bytes| bytes > MAX_SCRYPT_BYTES) || scrypt.parallelization > MAX_SCRYPT_P {
-                let (n, r, p) = (scrypt.cost_parameter, scrypt.block_size, scrypt.parallelization);
+                let n = scrypt.cost_parameter;
+                let r = scrypt.block_size;
+                let p = scrypt.parallelization;
                 return too_much(format!("scrypt with N {n}, r {r}, p {p}"));
             }
             Ok(())

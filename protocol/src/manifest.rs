@@ -274,7 +274,8 @@ impl Default for ManifestBuilder {
 impl ManifestBuilder {
     /// An empty builder.
     pub fn new() -> Self {
-        let (whole, leaf) = (Hasher::new(), Hasher::new());
+        let whole = Hasher::new();
+        let leaf = Hasher::new();
         Self { whole, leaf, leaf_bytes: 0, length: 0, layer: Vec::new(), granularity: LEAF_BYTES, carry: Vec::new() }
     }
 

@@ -335,8 +335,11 @@ mod tests {
 
     #[test]
     fn a_grant_is_for_one_machine_and_one_repository() {
-        let (key, other) = (SigningKey::from_seed([1; 32]), SigningKey::from_seed([2; 32]));
-        let (repository, me, it) = (Digest::of(b"repository"), peer(1), peer(2));
+        let key = SigningKey::from_seed([1; 32]);
+        let other = SigningKey::from_seed([2; 32]);
+        let repository = Digest::of(b"repository");
+        let me = peer(1);
+        let it = peer(2);
         let grant = Grant::new(MemberRole::Member, claims(), at(0));
         let signed = grant.sign(GrantSubject::Machine(&me), &repository, &key);
         let open =
@@ -352,7 +355,8 @@ mod tests {
     fn the_token_of_a_device_fits_into_the_settings_of_swupdate() {
         let claims = TicketClaims::new("device-1234567890-1234".parse().expect("a name"), 0);
         let grant = Grant { role: MemberRole::Member, claims, expires: None, serial: 0 };
-        let (repository, key) = (Digest::of(b"repository"), SigningKey::from_seed([1; 32]));
+        let repository = Digest::of(b"repository");
+        let key = SigningKey::from_seed([1; 32]);
         let token = grant.sign(GrantSubject::Bearer, &repository, &key);
         assert_eq!(token.as_str().len(), 127);
         assert_eq!(Grant::open(&token, GrantSubject::Bearer, &repository, &[key.public()]), Some(grant));
@@ -360,7 +364,9 @@ mod tests {
 
     #[test]
     fn a_ticket_lets_in_whoever_holds_it_and_nobody_can_change_its_terms() {
-        let (key, repository, me) = (SigningKey::from_seed([1; 32]), Digest::of(b"repository"), peer(1));
+        let key = SigningKey::from_seed([1; 32]);
+        let repository = Digest::of(b"repository");
+        let me = peer(1);
         let pass = TicketSecret::new(&TicketClaims { once: Some(7), ..claims() }, None, &repository, &key);
         let claim = pass.claim(&me);
         let open = |claim: &TicketProof, peer: &PeerId, seed: u8| {

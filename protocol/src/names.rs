@@ -251,7 +251,8 @@ pub fn normalise_platform<'a>(os: &'a str, arch: &'a str) -> (&'a str, &'a str) 
 /// Fails if `text` is too long or not a semantic version.
 pub fn parse_version(text: &str) -> Result<Version, InvalidName> {
     if text.len() > MAX_VERSION_BYTES {
-        let (found, limit) = (text.len(), MAX_VERSION_BYTES);
+        let found = text.len();
+        let limit = MAX_VERSION_BYTES;
         return Err(InvalidName::Length { what: "version", text: shorten(text), found, limit });
     }
     Version::parse(text).map_err(|error| InvalidName::Version { text: shorten(text), reason: error.to_string() })
@@ -301,7 +302,10 @@ impl ReleaseId {
         let rest = path.strip_prefix("releases/").ok_or_else(bad)?;
         let mut parts = rest.split('/');
         let mut next = || parts.next().ok_or_else(bad);
-        let (product, version, platform, name) = (next()?, next()?, next()?, next()?);
+        let product = next()?;
+        let version = next()?;
+        let platform = next()?;
+        let name = next()?;
         if parts.next().is_some() {
             return Err(bad());
         }
@@ -366,7 +370,8 @@ mod tests {
     #[test]
     fn an_order_that_people_do_not_expect_is_explained() {
         let why = |older: &str, newer: &str| {
-            let (older, newer) = (parse_version(older).expect("valid"), parse_version(newer).expect("valid"));
+            let older = parse_version(older).expect("valid");
+            let newer = parse_version(newer).expect("valid");
             assert!(older < newer, "{older} {newer}");
             explain_order(&older, &newer)
         };

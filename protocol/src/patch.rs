@@ -94,7 +94,9 @@ impl Patch {
     /// Parses the product and the two artifacts from the path of a patch. `None` for any other path.
     pub fn parse_path(path: &str) -> Option<(Product, Digest, Digest)> {
         let mut parts = path.strip_prefix(PREFIX)?.split('/');
-        let (product, from, to) = (parts.next()?, parts.next()?, parts.next()?);
+        let product = parts.next()?;
+        let from = parts.next()?;
+        let to = parts.next()?;
         let names = (product.parse().ok()?, from.parse().ok()?, to.parse().ok()?);
         parts.next().is_none().then_some(names)
     }

@@ -160,7 +160,8 @@ pub(crate) mod tests {
     }
 
     fn renewal() -> PushRequest {
-        let (role, sha256) = (RoleName::targets(), Digest::ZERO);
+        let role = RoleName::targets();
+        let sha256 = Digest::ZERO;
         PushRequest { role, version: 1, sha256, length: 1, release: None, asks_bases: false }
     }
 

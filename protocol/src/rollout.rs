@@ -287,7 +287,8 @@ impl ChannelPolicy {
     /// a pause.
     pub fn due_at(&self, offer: &Offer, stage: usize) -> Option<UtcTime> {
         let is_next = stage == offer.open && offer.halt_reason.is_none();
-        let after_soak = || Some(offer.stages.get(stage)?.due_after(offer.passed_at.filter(|_| is_next)?));
+        let passed_at = if is_next { offer.passed_at } else { None };
+        let after_soak = || Some(offer.stages.get(stage)?.due_after(passed_at?));
         self.scheduled(offer).nth(stage.checked_sub(offer.open)?).or_else(after_soak)
     }
 
@@ -341,7 +342,7 @@ impl ChannelPolicy {
     /// the same command twice goes back once.
     pub fn rollback_target(&self, now: UtcTime) -> Option<&Version> {
         let good = self.offers.iter().rev().skip(1).find(|offer| self.is_good(offer, now));
-        good.filter(|_| !self.is_rolled_back()).map(|offer| &offer.version)
+        if self.is_rolled_back() { None } else { good.map(|offer| &offer.version) }
     }
 
     /// Parses a channel policy file, whose hash the caller has checked against verified metadata. Unknown fields are

@@ -208,7 +208,9 @@ pub fn rate(bytes_per_second: u64) -> String {
 /// Formats a rounded duration with its two largest units, such as `3 h 12 min`.
 pub fn duration(milliseconds: u64) -> String {
     let seconds = milliseconds / 1000;
-    let (days, hours, minutes) = (seconds / 86_400, seconds / 3600 % 24, seconds / 60 % 60);
+    let days = seconds / 86_400;
+    let hours = seconds / 3600 % 24;
+    let minutes = seconds / 60 % 60;
     let two = |large: u64, large_unit, small: u64, small_unit| {
         if small == 0 { format!("{large} {large_unit}") } else { format!("{large} {large_unit} {small} {small_unit}") }
     };

@@ -161,7 +161,9 @@ impl PublishRequest {
 
     /// The release's product, version and platform.
     pub fn id(&self) -> ReleaseId {
-        let (product, version, platform) = (self.product.clone(), self.version.clone(), self.platform.clone());
+        let product = self.product.clone();
+        let version = self.version.clone();
+        let platform = self.platform.clone();
         ReleaseId { product, version, platform }
     }
 }

@@ -119,9 +119,12 @@ impl ApiServer {
                     }
                 },
             };
-            let (calls, repository, shutdown) = (calls.clone(), repository.clone(), shutdown.clone());
+            let calls = calls.clone();
+            let repository = repository.clone();
+            let shutdown = shutdown.clone();
             let slot = Arc::new(slots.add(None));
-            let (files, user) = (stream.files.clone(), stream.peer_user());
+            let files = stream.files.clone();
+            let user = stream.peer_user();
             let connection = ApiConnection { calls, repository, files, user, slot, shutdown };
             spawn(clients.track_future(connection.serve(stream)));
         }
@@ -237,7 +240,7 @@ fn actor(peer: Option<&str>, headers: &HeaderMap) -> Actor {
         Some(name.chars().filter(|c| is_printable(*c)).take(MAX_USER_CHARS).collect())
             .filter(|name: &String| !name.is_empty())
     };
-    let user = named(routes::USER_HEADER).filter(|_| peer.is_none_or(|peer| peer == "root"));
+    let user = if peer.is_none_or(|peer| peer == "root") { named(routes::USER_HEADER) } else { None };
     Actor { user: user.or(peer.map(str::to_owned)), proxy_user: named(routes::PROXY_USER_HEADER), ..Actor::default() }
 }
 

@@ -98,7 +98,8 @@ impl ReleaseFiles {
         is_wanted: &dyn Fn(usize) -> bool,
     ) -> Result<(), PatchError> {
         if release.format == ArtifactFormat::File {
-            let (entry, attributes) = (single_file(release.length)?, EntryAttributes::from_mode(0o755));
+            let entry = single_file(release.length)?;
+            let attributes = EntryAttributes::from_mode(0o755);
             self.entries = vec![to_tree_entry(&entry, &attributes)];
             self.locations = vec![FileLocation::Section(Rc::new(ArtifactFile::open(artifact)?.file), 0)];
             return Ok(());

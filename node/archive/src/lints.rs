@@ -118,8 +118,8 @@ impl TreeLints {
         {
             self.external_links.add(path);
         }
-        let ((parent, name), can_run) =
-            (entry.path.split(), entry.object != EntryObject::Directory && mode & 0o111 != 0);
+        let (parent, name) = entry.path.split();
+        let can_run = entry.object != EntryObject::Directory && mode & 0o111 != 0;
         let can_run = can_run || matches!(entry.object, EntryObject::Symlink { .. });
         if parent.is_empty() && can_run && self.top_programs.len() < MAX_TOP_PROGRAMS {
             self.top_programs.insert(name.into());

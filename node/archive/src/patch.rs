@@ -112,7 +112,8 @@ impl ArtifactIndex {
     ///
     /// If an extracted file cannot be read.
     pub fn partly_parsed(&self) -> io::Result<Vec<&str>> {
-        let (mut paths, mut bytes) = (Vec::new(), Vec::new());
+        let mut paths = Vec::new();
+        let mut bytes = Vec::new();
         for (index, entry) in self.files.entries.iter().enumerate().filter(|(index, _)| self.is_extracted(*index)) {
             let EntryKind::File { length: length @ ..=MAX_PROGRAM_BYTES } = entry.kind else { continue };
             bytes.clear();
@@ -210,7 +211,8 @@ pub fn make_patch(
         Some(Ok(RecompressingPatch { bytes, temporary_bytes, opaque_files })) => {
             if let Some(bytes) = bytes.filter(|bytes| bytes.len() < made.bytes.len() * MAX_RECOMPRESSING_PERCENT / 100)
             {
-                (made.bytes, made.temporary_bytes) = (bytes, Some(temporary_bytes));
+                made.bytes = bytes;
+                made.temporary_bytes = Some(temporary_bytes);
             }
             for (index, format) in opaque_files {
                 let entry = &new.files.entries[index];

@@ -88,7 +88,8 @@ pub fn repack(files: &ReleaseFiles, level: Option<u8>, out: &mut impl Write) -> 
         }
         return Ok(file.manifest.finish()?);
     };
-    let (mut packer, mut validator) = (ArchiveWriter::new(out, level.into(), 1)?, EntryValidator::new());
+    let mut packer = ArchiveWriter::new(out, level.into(), 1)?;
+    let mut validator = EntryValidator::new();
     for (index, entry) in files.entries.iter().enumerate() {
         let (valid, attributes) = validate_entry(&mut validator, entry)?;
         packer.header(&valid, &attributes, &[])?;

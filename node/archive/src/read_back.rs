@@ -136,7 +136,8 @@ impl TreeReader<'_> {
 
     /// Reads `file`, and returns its digest. `None` if it does not have `size` bytes.
     fn hash(&mut self, file: &mut File, size: u64) -> io::Result<Option<Digest>> {
-        let (mut hasher, mut left) = (Hasher::new(), size);
+        let mut hasher = Hasher::new();
+        let mut left = size;
         while left > 0 {
             if !(self.should_continue)() {
                 return Err(ArchiveError::Cancelled.into());

@@ -63,7 +63,8 @@ impl PackPlan {
             EntryAttributes { modified, ..EntryAttributes::from_mode(stat.mode) }
         };
         let mut validator = EntryValidator::new();
-        let (mut bytes, mut skipped) = (0_u64, PathSample::default());
+        let mut bytes = 0_u64;
+        let mut skipped = PathSample::default();
         let mut entries = Vec::with_capacity(listed.len());
         let mut first_names: HashMap<(u64, u64), RelPath> = HashMap::new();
         for ScannedEntry { path, stat, target } in listed {

@@ -104,7 +104,8 @@ impl<R: Read, F: FnMut(&[u8]) -> io::Result<()>> Read for ObservedReader<R, F> {
 ///
 /// If `content` cannot be read.
 pub fn digest(mut content: impl Read) -> io::Result<Digest> {
-    let (mut hasher, mut block) = (Hasher::new(), vec![0; BLOCK_BYTES]);
+    let mut hasher = Hasher::new();
+    let mut block = vec![0; BLOCK_BYTES];
     loop {
         match read_some(&mut content, &mut block)? {
             0 => return Ok(hasher.finish()),

@@ -54,7 +54,9 @@ impl<R: Read> TarReader<R> {
             return Err(invalid_data("there is data between its entries"));
         }
         self.head.clear();
-        let (mut path, mut link, mut capabilities) = (None, None, None);
+        let mut path = None;
+        let mut link = None;
+        let mut capabilities = None;
         let header = loop {
             let at = self.read_blocks(BLOCK_BYTES)?.start;
             let mut header = Header::new_old();
@@ -72,7 +74,8 @@ impl<R: Read> TarReader<R> {
         }
         let path = path.unwrap_or_else(|| header.path_bytes().into_owned());
         let link = link.or_else(|| header.link_name_bytes().map(Into::into)).unwrap_or_default();
-        let (mode, modified) = (header.mode()?, header.mtime()?.try_into().map_err(io::Error::other)?);
+        let mode = header.mode()?;
+        let modified = header.mtime()?.try_into().map_err(io::Error::other)?;
         let capabilities = capabilities.map(|record| pax_value(&record).into());
         let attributes = EntryAttributes { mode, modified, capabilities };
         self.entry(&path, &link, &header, &attributes).map(|entry| Some((entry, attributes)))

@@ -193,7 +193,8 @@ impl UnpackFixture {
 }
 
 pub fn expected(packed: &ArtifactInfo) -> Release {
-    let (artifact, length) = (*packed.manifest.artifact(), packed.manifest.length());
+    let artifact = *packed.manifest.artifact();
+    let length = packed.manifest.length();
     Release { artifact, length, content: packed.content, ..signed(ArtifactFormat::TarZst, b"") }
 }
 
@@ -270,7 +271,8 @@ impl Published {
 
     /// Makes the patch from `old`, and returns it with its file.
     pub fn patch_from(&self, old: &Self, level: Option<u8>) -> (PatchStep, PathBuf) {
-        let (mut old_index, mut new_index) = (old.index(), self.index());
+        let mut old_index = old.index();
+        let mut new_index = self.index();
         let made = make_patch(&mut old_index, &mut new_index, 0, &space()).expect("a patch");
         verify_patch(&old_index, &new_index, &made.bytes, &space()).expect("the same files");
         let file = self.bench.directory.path().join(format!("from {}", old.release.id.version));
@@ -290,7 +292,8 @@ impl Published {
 
     /// Applies a patch to the files of this release, and packs the result.
     pub fn rebuild(&self, (step, path): &(PatchStep, PathBuf)) -> Result<Vec<u8>, PatchError> {
-        let (temporary, mut made) = (self.bench.directory.path(), Vec::new());
+        let temporary = self.bench.directory.path();
+        let mut made = Vec::new();
         let old = ReleaseFiles::unpacked(&self.bench.artifact(), &self.release, temporary)?;
         let new = apply_chain(old, &[PatchFile { step, path: path.clone() }], temporary, &|| true)?;
         assert_eq!(*repack(&new, step.patch.level, &mut made)?.artifact(), Digest::of(&made));

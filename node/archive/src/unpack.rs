@@ -63,7 +63,8 @@ fn unpack_from(
     release: &Release,
     mut tree: StagingWriter<'_>,
 ) -> Result<UnpackedTree, ArchiveError> {
-    let (name, signed) = (RelPath::parse(release.file_name.as_str().as_bytes())?, &release.content);
+    let name = RelPath::parse(release.file_name.as_str().as_bytes())?;
+    let signed = &release.content;
     let mut hasher = BackgroundHasher::new();
     let mut observe = |bytes: &[u8]| hasher.update(bytes);
     let found =

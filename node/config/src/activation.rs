@@ -156,8 +156,8 @@ impl StepsTable {
         let commands = [self.before_stop, self.on_rollback, self.before_start, self.health, self.after_healthy];
         let commands =
             ReleaseStep::ALL.into_iter().zip(commands).filter_map(|(step, command)| Some((step, command?.0)));
-        let (commands, unit): (BTreeMap<_, _>, _) =
-            (commands.collect(), self.unit.map(|unit| unit.0).or(packaged_unit));
+        let commands: BTreeMap<_, _> = commands.collect();
+        let unit = self.unit.map(|unit| unit.0).or(packaged_unit);
         if unit.as_deref() == Some(SELF) || unit.is_none() && commands.is_empty() {
             return Err(
                 "steps needs the unit that runs the release's steps, or commands such as before-start".to_owned()
@@ -199,7 +199,8 @@ fn in_range(key: &str, value: u32, min: u32, max: u32) -> Result<u32, String> {
 fn duration_ms(key: &str, set: Option<&DurationMs>, default_ms: u64, min_ms: u64, max_ms: u64) -> Result<u64, String> {
     let value_ms = set.map_or(default_ms, |set| set.0);
     if value_ms < min_ms || value_ms > max_ms {
-        let (min, max) = (duration_ms_text(min_ms), duration_ms_text(max_ms));
+        let min = duration_ms_text(min_ms);
+        let max = duration_ms_text(max_ms);
         return Err(format!("{key} is {}; it must be {min} to {max}", duration_ms_text(value_ms)));
     }
     Ok(value_ms)
@@ -293,7 +294,7 @@ pub(super) fn from_table(table: &SubscriptionTable) -> Result<ActivationSettings
     let hook = table.ask.clone().map(HookTable::validate).transpose()?;
     let is_itself = starter == Some(StartMethod::Node) && table.product.as_str() == ITSELF;
     let package_version =
-        std::env::var(PACKAGE_VERSION_ENV).ok().filter(|_| is_itself).and_then(|text| text.parse().ok());
+        if is_itself { std::env::var(PACKAGE_VERSION_ENV).ok().and_then(|text| text.parse().ok()) } else { None };
     let activation = starter.map(|starter| Activation { starter, timeout_ms });
     let max_attempts = in_range("max_attempts", table.max_attempts.unwrap_or(DEFAULT_MAX_ATTEMPTS), 1, MAX_COUNT)?;
     Ok(ActivationSettings {

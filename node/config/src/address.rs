@@ -90,7 +90,8 @@ impl MultiaddrParts {
         }
         let mut parts = text.strip_prefix('/').ok_or("it must start with '/'")?.split('/');
         let mut next = || parts.next().unwrap_or_default();
-        let (kind, host) = (next(), next());
+        let kind = next();
+        let host = next();
         let (named, unspecified) = match kind {
             "ip4" => (false, host.parse::<Ipv4Addr>().map_err(|_| "this is not an IPv4 address")?.is_unspecified()),
             "ip6" => (false, host.parse::<Ipv6Addr>().map_err(|_| "this is not an IPv6 address")?.is_unspecified()),

@@ -49,7 +49,8 @@ impl FromStr for BucketAddress {
         let prefix =
             percent_decode_str(url.path().trim_matches('/')).decode_utf8().map_err(|_| bad("it is no text"))?;
         let prefix = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
-        let (mut region, mut endpoint) = (None, None);
+        let mut region = None;
+        let mut endpoint = None;
         for (key, value) in url.query_pairs() {
             match &*key {
                 "region" => region = Some(value.into_owned()),

@@ -19,8 +19,8 @@ const MIN_FAILOVER_TIMEOUT: Duration = Duration::from_millis(updraft_engine::fai
 
 /// Validates the merged settings, whatever their source.
 pub(super) fn check(config: &NodeConfig) -> Result<(), String> {
-    let (keep_releases, adopt_wait_seconds) =
-        (config.settings.keep_releases as usize, config.adopt_wait_seconds as usize);
+    let keep_releases = config.settings.keep_releases as usize;
+    let adopt_wait_seconds = config.adopt_wait_seconds as usize;
     for (key, value, min, max) in [
         ("max_peers", config.settings.max_peers, 1, 4_096),
         ("keep_releases", keep_releases, MIN_KEEP_RELEASES as usize, 1_000),
@@ -30,7 +30,8 @@ pub(super) fn check(config: &NodeConfig) -> Result<(), String> {
             return Err(format!("{key} is {value}; it must be {min} to {max}"));
         }
     }
-    let (limits, maintenance) = (&config.settings.limits, &config.settings.maintenance);
+    let limits = &config.settings.limits;
+    let maintenance = &config.settings.maintenance;
     for (key, count, max) in [
         ("limit_windows", limits.windows.len(), MAX_WINDOWS),
         ("maintenance_windows", maintenance.windows.len(), MAX_WINDOWS),
@@ -70,7 +71,8 @@ pub(super) fn check(config: &NodeConfig) -> Result<(), String> {
 /// of its own.
 pub(super) fn no_effect_warnings(config: &NodeConfig, is_set: &dyn Fn(&str) -> bool) -> Vec<String> {
     let is_seed = config.role == NodeRole::Seed;
-    let (limits, subscriptions) = (&config.settings.limits, &config.subscriptions);
+    let limits = &config.settings.limits;
+    let subscriptions = &config.subscriptions;
     let nothing_is_limited = limits.always == RateCaps::default() && limits.windows.is_empty();
     let all = |is_mirror: bool| {
         !subscriptions.is_empty() && subscriptions.iter().all(|one| one.directory.is_none() == is_mirror)

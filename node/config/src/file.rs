@@ -60,7 +60,8 @@ fn explain(message: &str) -> String {
     // serde puts each key in backquotes.
     let mut keys = keys.split('`').step_by(2);
     let name = keys.next().unwrap_or_default();
-    let (shown, known): (String, Vec<&str>) = (name.chars().take(80).collect(), keys.collect());
+    let shown: String = name.chars().take(80).collect();
+    let known: Vec<&str> = keys.collect();
     let advice = match nearest(name, &known) {
         _ if is_setting(name) => "it is a setting of the node: put it above all [...] and [[...]]".to_owned(),
         Some(near) => format!("did you mean '{near}'?"),

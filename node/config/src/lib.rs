@@ -274,7 +274,8 @@ fn resolve(
     let zone = limits::resolve_zone(&zone).map_err(ConfigError::Conflict)?;
     let defaults = io::LiveSettings::default();
     let gone_after = DurationMs(defaults.gone_after_s.unsigned_abs() * 1_000);
-    let (map_port, http) = (pick!(map_port, false), pick!(http, SocketOrOff(http)).0);
+    let map_port = pick!(map_port, false);
+    let http = pick!(http, SocketOrOff(http)).0;
     let public_url = pick!(public_url);
     Ok(NodeConfig {
         data_dir,
@@ -340,7 +341,8 @@ fn check_role(data_dir: &Path, file: Option<NodeRole>, flag: Option<NodeRole>) -
 
 /// Warns if subscriptions on the command line override the file's activation, health or serving settings.
 fn override_warnings(file: &ConfigLayer, flags: &ConfigLayer) -> Vec<String> {
-    let replaced = file.subscriptions.iter().filter(|_| flags.subscriptions.is_some()).flatten();
+    let replaced = if flags.subscriptions.is_some() { file.subscriptions.as_deref() } else { None };
+    let replaced = replaced.into_iter().flatten();
     replaced
         .filter(|subscription| subscription.settings.can_fail() || subscription.serve)
         .map(|subscription| {

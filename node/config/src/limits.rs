@@ -55,7 +55,8 @@ impl TryFrom<LimitTable> for LimitWindow {
     type Error = Box<dyn Error>;
 
     fn try_from(table: LimitTable) -> Result<Self, Self::Error> {
-        let (upload, download) = (table.upload.and_then(|rate| rate.0), table.download.and_then(|rate| rate.0));
+        let upload = table.upload.and_then(|rate| rate.0);
+        let download = table.download.and_then(|rate| rate.0);
         let caps = RateCaps { upload_bytes_per_second: upload, download_bytes_per_second: download };
         Ok(Self(TimeWindow::new(days(table.days)?, table.from.parse()?, table.to.parse()?, caps)?))
     }
@@ -64,9 +65,10 @@ impl TryFrom<LimitTable> for LimitWindow {
 impl From<LimitWindow> for LimitTable {
     fn from(LimitWindow(window): LimitWindow) -> Self {
         let rate = |rate: Option<u64>| rate.map(|rate| RateLimit(Some(rate)));
-        let (from, to) = (window.from().to_string(), window.to().to_string());
-        let (upload, download) =
-            (rate(window.caps.upload_bytes_per_second), rate(window.caps.download_bytes_per_second));
+        let from = window.from().to_string();
+        let to = window.to().to_string();
+        let upload = rate(window.caps.upload_bytes_per_second);
+        let download = rate(window.caps.download_bytes_per_second);
         Self { days: Some(window.days().to_string()), from, to, upload, download }
     }
 }

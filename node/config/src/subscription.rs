@@ -154,7 +154,8 @@ impl Serialize for SubscriptionConfig {
 impl SubscriptionConfig {
     /// Creates a subscription that stores a product and serves it to peers, without installing it.
     pub fn mirror(product: Product, channel: Channel) -> Self {
-        let (settings, shared) = (ActivationSettings::default(), Shared::default());
+        let settings = ActivationSettings::default();
+        let shared = Shared::default();
         Self {
             product,
             channel,

@@ -186,7 +186,8 @@ fn every_setting_is_documented() {
     let defaults = without_file(ConfigLayer::default()).values;
     let flags = ConfigLayer::augment_args(Command::new("updraft"));
     for key in keys().iter().map(String::as_str) {
-        let (row, table) = (format!("| `{key}` |"), format!("`[[{key}]]`"));
+        let row = format!("| `{key}` |");
+        let table = format!("`[[{key}]]`");
         let row = DOCS.lines().find(|line| line.starts_with(&row) || line.contains(&table));
         let row = row.unwrap_or_else(|| panic!("{key} has no row"));
         let flag = flags.get_arguments().find(|flag| flag.get_id() == key).and_then(|flag| flag.get_long());
@@ -207,7 +208,8 @@ fn every_setting_is_documented() {
 fn only_one_installed_tree_is_served_for_a_channel() {
     let with = |rows: &str| with_file(&format!("http = \"127.0.0.1:0\"\n{rows}"), ConfigLayer::default());
     let row = |more: &str| format!("[[subscriptions]]\nproduct = \"editor\"\nserve = true\n{more}\n");
-    let (one, other) = (row("directory = \"/opt/a\""), row("directory = \"/opt/b\"\nchannel = \"beta\""));
+    let one = row("directory = \"/opt/a\"");
+    let other = row("directory = \"/opt/b\"\nchannel = \"beta\"");
     assert!(with(&one).expect("valid").warnings.is_empty());
     assert!(with_file(&one, ConfigLayer::default()).expect("valid").warnings[0].contains("the HTTP server is off"));
     assert!(with(&format!("{one}{other}")).is_ok());

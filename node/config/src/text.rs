@@ -61,7 +61,8 @@ text_values! {
 
 /// Parses the comma-separated labels of a flag. An empty text means no labels.
 pub(super) fn parse_labels(text: &str) -> Result<Labels, String> {
-    let labels: Option<Labels> = text.split(',').filter(|_| !text.is_empty()).map(parse_label).collect();
+    let labels: Option<Labels> =
+        if text.is_empty() { Some(Labels::new()) } else { text.split(',').map(parse_label).collect() };
     labels.ok_or_else(|| "write each label as KEY=VALUE, and a comma between two".to_owned())
 }
 

@@ -161,10 +161,11 @@ pub fn examine(data_dir: &Path) -> DoctorView {
     };
     let is_copy = found.as_ref().is_some_and(|found| found.is_copy);
     let listed = keys.list().unwrap_or_default();
-    let (now, liveness) = (wall_clock(), liveness(data_dir));
+    let now = wall_clock();
+    let liveness = liveness(data_dir);
     // The metadata of a former leader is outdated, and a failover replaces it.
     let is_standby = matches!(&liveness, NodeLiveness::Running(status) if status.is_standby());
-    let view = found.map(|found| found.view).filter(|_| !is_standby);
+    let view = if is_standby { None } else { found.map(|found| found.view) };
     let facts = NodeFacts { data_dir, now, liveness, keys, listed, view, unreadable, is_copy };
     let mut findings = FindingList::default();
     for (name, check) in CHECKS {
@@ -358,7 +359,10 @@ pub(crate) fn check_offline_keys(keys: &KeyStore, trusted: &TrustedMetadata, fou
 }
 
 fn root_threshold(facts: &NodeFacts<'_>, found: &mut FindingList) {
-    let Some(view) = facts.view.as_ref().filter(|_| facts.is_seed()) else { return };
+    let Some(view) = facts.view.as_ref() else { return };
+    if !facts.is_seed() {
+        return;
+    }
     let signers = view.trusted.root().signers(TopRole::Root);
     if signers.threshold > 1 {
         return found.ok(format!("{} of {} keys must sign a new root", signers.threshold, signers.keys.len()));
@@ -387,7 +391,10 @@ fn unlisted_keys(facts: &NodeFacts<'_>, found: &mut FindingList) {
 }
 
 fn online_keys(facts: &NodeFacts<'_>, found: &mut FindingList) {
-    let Some(view) = facts.view.as_ref().filter(|_| facts.is_seed()) else { return };
+    let Some(view) = facts.view.as_ref() else { return };
+    if !facts.is_seed() {
+        return;
+    }
     let mut wrong = missing_key_warnings(&facts.keys, &view.trusted);
     wrong.extend(facts.keys.check_online(&view.trusted).err().map(|error| error.to_string()));
     if wrong.is_empty() {
@@ -432,7 +439,8 @@ fn sizes(facts: &NodeFacts<'_>, found: &mut FindingList) {
         found.ok("the metadata is far below its size limits");
     }
     for (name, bytes, limit) in files {
-        let (bytes, limit) = (units::bytes(bytes as u64), units::bytes(limit));
+        let limit = units::bytes(limit);
+        let bytes = units::bytes(bytes as u64);
         found.warn(
             format!("{name} metadata has {bytes}; nodes refuse it above {limit}"),
             "start a new product for what is still maintained, and remove the old one",
@@ -485,7 +493,9 @@ mod tests {
 
     #[test]
     fn every_role_is_warned_of_well_before_it_expires() {
-        let (fresh, soon, late) = (expiry_of(0), expiry_of(306), expiry_of(400));
+        let fresh = expiry_of(0);
+        let soon = expiry_of(306);
+        let late = expiry_of(400);
         for role in ["root", "targets", "snapshot", "timestamp", "channels", "members", "releases-app"] {
             assert_eq!(level(&fresh, role), Severity::Ok, "{role}");
             assert_eq!(level(&late, role), Severity::Problem, "{role}");

@@ -56,7 +56,9 @@ impl Notifier {
         let start = |target: &NotifyTarget| {
             let (alarms, queue) = mpsc::channel(QUEUE_CAPACITY);
             let error = Arc::new(Mutex::new(None));
-            let (target, directory, error_sender) = (target.clone(), directory.to_owned(), Arc::clone(&error));
+            let target = target.clone();
+            let directory = directory.to_owned();
+            let error_sender = Arc::clone(&error);
             let work = async move { deliver_all(&target, &directory, queue, &error_sender).await };
             spawn(stop.clone().run_until_cancelled_owned(work));
             AlarmQueue { alarms, error }
@@ -89,7 +91,8 @@ async fn deliver_all(
 ) {
     let client = LazyClient::default();
     while let Some(alarm) = queue.recv().await {
-        let (started, mut backoff) = (Instant::now(), INITIAL_BACKOFF);
+        let started = Instant::now();
+        let mut backoff = INITIAL_BACKOFF;
         loop {
             let result = send(target, &client, directory, &alarm).await;
             let failed = result.err().map(|reason| format!("{ERROR_PREFIX}{target}: {reason}"));
@@ -210,7 +213,8 @@ mod tests {
     #[tokio::test]
     async fn the_examples_are_valid_and_an_alarm_is_sent_by_email() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
-        let (program, sent) = (scratch.path().join("sendmail"), scratch.path().join("sent"));
+        let program = scratch.path().join("sendmail");
+        let sent = scratch.path().join("sent");
         let script = format!("#!/bin/sh\n[ \"$1\" = -t ] && cat > {0}.new && mv {0}.new {0}\n", sent.display());
         fs::write(&program, script).expect("writable");
         fs::set_permissions(&program, std::os::unix::fs::PermissionsExt::from_mode(0o755)).expect("allowed");

@@ -136,7 +136,8 @@ impl Runtime {
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut quick = tokio::time::interval(QUICK_TICK);
         quick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let (mut checkpoint, mut metrics) = (Instant::now(), None::<Instant>);
+        let mut checkpoint = Instant::now();
+        let mut metrics = None::<Instant>;
         loop {
             tokio::select! {
                 () = self.stop.cancelled() => break,
@@ -283,7 +284,8 @@ impl Runtime {
             message: ControlMessage::ArtifactKey { artifact, key, voucher },
         }) = input
         {
-            let (is_seed, role) = (self.engine.listed_seeds().contains(&from), self.engine.members_keys().to_vec());
+            let is_seed = self.engine.listed_seeds().contains(&from);
+            let role = self.engine.members_keys().to_vec();
             self.disk_job(DiskJob::ArtifactKey { from, is_seed, artifact, key: (key, voucher), role }).await;
             return;
         }

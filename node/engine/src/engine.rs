@@ -477,7 +477,10 @@ impl Engine {
     }
 
     fn resign(&mut self, now: Now) {
-        let Some(view) = self.catalog.view().filter(|_| self.config.is_seed) else { return };
+        if !self.config.is_seed {
+            return;
+        }
+        let Some(view) = self.catalog.view() else { return };
         let signed_at = view.trusted.timestamp().and_then(|timestamp| timestamp.signed_at);
         // A signature dated in the future blocks all machines, so it is replaced at once.
         let is_due = |signed_at| !(0..self.resign_after_s).contains(&now.wall.seconds_since(signed_at));

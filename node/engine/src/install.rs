@@ -159,7 +159,8 @@ pub fn release_dir(release: &Release) -> String {
 }
 
 fn tree_of(release: &Release) -> InstalledRelease {
-    let (version, artifact) = (release.id.version.clone(), release.artifact);
+    let version = release.id.version.clone();
+    let artifact = release.artifact;
     InstalledRelease { version, artifact, release_dir: release_dir(release) }
 }
 
@@ -238,7 +239,7 @@ impl Subscription {
 
     /// The artifact that is being unpacked, or waits for the switch.
     fn unpacking(&self) -> Option<&Digest> {
-        self.wanted().filter(|_| self.state() == InstallState::Verified).map(|release| &release.artifact)
+        if self.state() == InstallState::Verified { self.wanted().map(|release| &release.artifact) } else { None }
     }
 
     fn unpacked_since_ms(&self) -> Option<u64> {
@@ -331,7 +332,8 @@ impl Subscription {
             }
             result.record_in(&mut self.results);
         }
-        (entry.last, entry.results) = (self.last.clone(), self.results.clone());
+        entry.last = self.last.clone();
+        entry.results = self.results.clone();
         self.journal = Some(JournalEntry { outcome: None, ..entry.clone() });
         self.effects.push(Effect::Journal(Box::new(entry)));
     }
@@ -388,7 +390,7 @@ impl Subscription {
         self.backoffs.retain(|backoff| Some(backoff.artifact) != target || kind == EventKind::InstallPostponed);
         self.end_request_with(&outcome);
         // The event of an alarm is written to the history by itself.
-        self.write_journal(self.idle_state(), Some(outcome).filter(|_| kind != EventKind::Alarm));
+        self.write_journal(self.idle_state(), if kind == EventKind::Alarm { None } else { Some(outcome) });
         self.attempt = None;
         self.emit(kind, version, text);
         self.collect();
@@ -409,9 +411,11 @@ impl Subscription {
         if has_failed {
             output.clone_into(failure_output);
         }
-        let (version, text) = (to.version.clone(), format!("{command} of {} said: {output}", to.version));
+        let version = to.version.clone();
+        let text = format!("{command} of {} said: {output}", to.version);
         if !output.is_empty() && *last != text && *count < MAX_OUTPUTS {
-            (*last, *count) = (text.clone(), *count + 1);
+            *last = text.clone();
+            *count = *count + 1;
             self.emit(EventKind::CommandOutput, version, text);
         }
     }

@@ -174,7 +174,8 @@ impl PeerManager {
     /// duplicate. The newer one is the clone, and is reported once, when it connects again. Of two seeds, which keep
     /// their identity, the one that returns is reported.
     pub(crate) fn detect_duplicate(&mut self, peer: &PeerId, instance: u64) -> Option<String> {
-        let (known, session) = (self.known.get_mut(peer)?, self.sessions.get(peer)?);
+        let known = self.known.get_mut(peer)?;
+        let session = self.sessions.get(peer)?;
         let (last, other) = known.instances.last().cloned().unzip();
         if last == Some(instance) {
             return None;
@@ -198,7 +199,7 @@ impl PeerManager {
             known.instances.remove(0);
         }
         known.instances.push((instance, session.describe()));
-        other.filter(|_| position.is_some() && is_seed)
+        if position.is_some() && is_seed { other } else { None }
     }
 
     /// Sets this node's role, and whether it has a grant to prove it. A member without a grant dials only the peers of

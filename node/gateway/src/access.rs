@@ -49,7 +49,7 @@ impl HttpCaller {
             is_local: ip.is_loopback() && !is_proxied(request),
             is_guest: repository.admits_guests()
                 || product_of(request.uri()).is_some_and(|product| repository.is_guest_product(&product)),
-            path_token: path_token.filter(|_| claims.is_some()),
+            path_token: if claims.is_some() { path_token } else { None },
             claims,
         }
     }
@@ -105,7 +105,8 @@ fn product_of(uri: &Uri) -> Option<Product> {
     }
     let path = percent_decode_str(uri.path()).decode_utf8().ok()?;
     let mut parts = path.split('/').skip(1);
-    let (route, next) = (parts.next()?, parts.next()?);
+    let route = parts.next()?;
+    let next = parts.next()?;
     let product_spec = match route {
         "releases" | "sites" | "v2" => next,
         "targets" | "feeds" => parts.next()?,
@@ -149,7 +150,8 @@ fn normalise_path(uri: &mut Uri) {
 /// Removes the prefix `/token/TOKEN` from the path of `uri`, and returns the token if it can be parsed.
 fn take_token(uri: &mut Uri) -> Option<Signed> {
     let (token, path) = uri.path().strip_prefix("/token/")?.split_once('/')?;
-    let (token, rest) = (token.parse().ok(), with_path(uri, &format!("/{path}"))?);
+    let token = token.parse().ok();
+    let rest = with_path(uri, &format!("/{path}"))?;
     *uri = rest;
     token
 }
@@ -174,7 +176,8 @@ pub(super) async fn authorise(
             next.run(request).await
         }
     };
-    let (status, headers) = (response.status(), response.headers_mut());
+    let status = response.status();
+    let headers = response.headers_mut();
     if status == StatusCode::UNAUTHORIZED {
         headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static(BASIC_CHALLENGE));
     }

@@ -141,7 +141,8 @@ impl FeedRequest<'_> {
                 "the caller's id is longer than {MAX_CALLER_BYTES} bytes"
             )));
         }
-        let (product, channel) = (self.product.clone(), self.channel.clone());
+        let product = self.product.clone();
+        let channel = self.channel.clone();
         let query = UpdateQuery::Newer { product, version, channel, platforms, caller };
         let offer = into_offer(self.repository.update(&query))?;
         Ok(offer.map(|offer| UpdateOffer { url: format!("{}{}", self.base, offer.url), ..offer }))

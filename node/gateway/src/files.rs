@@ -91,7 +91,8 @@ pub(super) async fn artifact(
     request: Parts,
 ) -> Response {
     let Some(path) = decode_path(request.uri.path(), "/") else { return not_found("target") };
-    let (mime_type, source) = (content_type(&path), SharedRepository::clone(&repository));
+    let mime_type = content_type(&path);
+    let source = SharedRepository::clone(&repository);
     let found = run_blocking(move || match path.split_once('/') {
         Some((route @ ("targets" | "sealed"), path)) => source.target(path, route == "sealed"),
         _ => source.release(&path),
@@ -115,7 +116,8 @@ pub(super) async fn site(
     // A directory is not listed; but a release may bring a page for it.
     let page = if path.is_empty() { "index.html".to_owned() } else { format!("{path}/index.html") };
     let (path, page) = if uri.path().ends_with('/') { (page, None) } else { (path, Some(page)) };
-    let (mime_type, source) = (content_type(&path), SharedRepository::clone(&repository));
+    let mime_type = content_type(&path);
+    let source = SharedRepository::clone(&repository);
     let found = run_blocking(move || {
         let file = Some(path).filter(|path| !path.is_empty()).and_then(|path| source.site_file(&product, &path));
         let has_page = file.is_none() && page.is_some_and(|page| source.site_file(&product, &page).is_some());
@@ -215,7 +217,8 @@ impl TargetReader {
     /// Reads the next `length` bytes of the file. Fails if they are corrupt, or if the file has changed since it was
     /// verified.
     fn read_chunk(&mut self, length: usize) -> io::Result<Bytes> {
-        let (start, sha256) = (self.range.start, &self.target.sha256);
+        let start = self.range.start;
+        let sha256 = &self.target.sha256;
         let end = start + length as u64;
         self.repository.verify_range(sha256, start..end)?;
         let mut chunk = vec![0; length];

@@ -33,7 +33,10 @@ pub fn parse(header: &str, length: u64) -> RangeSelection {
     }
     let mut parts: Vec<Range<u64>> = Vec::new();
     for (index, spec) in specs.split(',').enumerate() {
-        let Some(range) = parse_spec(spec, length).filter(|_| index < MAX_RANGES) else { return RangeSelection::Whole };
+        if index >= MAX_RANGES {
+            return RangeSelection::Whole;
+        }
+        let Some(range) = parse_spec(spec, length) else { return RangeSelection::Whole };
         if range.is_empty() {
             continue;
         }

@@ -206,14 +206,15 @@ impl RegistryRequest {
         let (rest, reference) = path.rsplit_once('/')?;
         let (name, kind) = rest.rsplit_once('/')?;
         let is_manifest = kind == "manifests";
-        let (name, reference) = (ImageName::parse(name, query), reference.to_owned());
+        let name = ImageName::parse(name, query);
+        let reference = reference.to_owned();
         (is_manifest || kind == "blobs").then_some(Self { name, is_manifest, reference })
     }
 
     /// The requested file and its media type.
     fn find(&self, source: &dyn ServedRepository) -> Option<(TargetFile, &'static str)> {
         let tagged = || self.name.tagged(&self.name.index(source)?, &self.reference);
-        let digest = digest(&self.reference).or_else(|| tagged().filter(|_| self.is_manifest))?;
+        let digest = digest(&self.reference).or_else(|| if self.is_manifest { tagged() } else { None })?;
         let file = self.name.blob(source, &digest)?;
         let kind = if self.is_manifest { manifest_type(&read_json(&file)?)? } else { BLOB };
         Some((file, kind))
@@ -239,7 +240,10 @@ fn cache_subject(manifest: Digest, subject: Option<Digest>) {
 }
 
 fn read_json<T: for<'de> Deserialize<'de>>(file: &TargetFile) -> Option<T> {
-    let length = usize::try_from(file.length).ok().filter(|_| file.length <= MAX_MANIFEST_BYTES)?;
+    if file.length > MAX_MANIFEST_BYTES {
+        return None;
+    }
+    let length = usize::try_from(file.length).ok()?;
     let mut bytes = vec![0; length];
     let read = file.file.read_exact_at(&mut bytes, 0).and_then(|()| Ok(serde_json::from_slice(&bytes)?));
     read.inspect_err(|error: &io::Error| tracing::warn!(%error, "an image layout cannot be read")).ok()

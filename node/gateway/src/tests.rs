@@ -46,7 +46,9 @@ impl FakeRepository {
     fn new() -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         std::fs::write(dir.path().join("artifact"), BODY).expect("writes");
-        let (problems, site, throttle) = (Vec::new(), BTreeMap::new(), UploadThrottle::default());
+        let problems = Vec::new();
+        let site = BTreeMap::new();
+        let throttle = UploadThrottle::default();
         let serving = thread::current().id();
         Self {
             dir,
@@ -118,7 +120,8 @@ impl ServedRepository for FakeRepository {
     }
 
     fn deployment<'a>(&'a self, device: &'a DeviceKey) -> BoxFuture<'a, UpdateResponse> {
-        let (product, channel) = (device.product.clone(), device.channel.clone());
+        let product = device.product.clone();
+        let channel = device.channel.clone();
         let platforms = vec!["any".parse().expect("a name")];
         let query = UpdateQuery::Newer { product, version: None, channel, platforms, caller: None };
         Box::pin(ready(self.update(&query)))
@@ -154,11 +157,16 @@ impl ServedRepository for FakeRepository {
     fn site_file(&self, product: &str, path: &str) -> Option<TargetFile> {
         self.assert_blocking_thread();
         self.opened.fetch_add(1, Ordering::Relaxed);
-        let content = self.site.get(path).filter(|_| product == "editor")?;
+        if product != "editor" {
+            return None;
+        }
+        let content = self.site.get(path)?;
         let file = self.dir.path().join("site-file");
         std::fs::write(&file, content).expect("writes");
         let file = std::fs::File::open(&file).expect("it is there");
-        let (length, sha256, dated) = (content.len() as u64, Digest::of(content), Some(UtcTime::from_unix(0)));
+        let length = content.len() as u64;
+        let sha256 = Digest::of(content);
+        let dated = Some(UtcTime::from_unix(0));
         Some(TargetFile { file, length, sha256, modified: None, last_modified: dated, key: None })
     }
 

@@ -58,7 +58,8 @@ struct HttpRateLimiter {
 
 impl Default for UploadThrottle {
     fn default() -> Self {
-        let (sent, unreported) = (Counter::default(), AtomicU64::new(0));
+        let sent = Counter::default();
+        let unreported = AtomicU64::new(0);
         let queue = tokio::sync::Mutex::default();
         let started = Instant::now();
         Self { started, queue, limiter: Mutex::default(), sent, by_target: Mutex::default(), unreported }
@@ -187,7 +188,8 @@ mod tests {
     #[tokio::test]
     async fn clients_share_the_limit_and_each_waits_for_those_before_it() {
         let throttle = throttle(Some(1 << 20), false);
-        let (began, turns) = (Instant::now(), Cell::new(0));
+        let began = Instant::now();
+        let turns = Cell::new(0);
         let download = async || {
             for _ in 0..12 {
                 let bytes = throttle.acquire(FAR, 1 << 30).await.expect("it is not paused");

@@ -24,7 +24,8 @@ mod tests {
 
     #[test]
     fn any_range_can_be_decrypted_alone() {
-        let (plain, key) = (vec![7; 100_000], ArtifactKey([1; 32]));
+        let plain = vec![7; 100_000];
+        let key = ArtifactKey([1; 32]);
         let mut sealed = plain.clone();
         apply_keystream(&key, 0, &mut sealed);
         assert_ne!(sealed, plain);

@@ -54,7 +54,8 @@ impl ConnectionTable {
 
     /// Gives a connection from `remote` a slot, and evicts another connection if the table is full.
     pub fn add(&self, remote: Option<IpAddr>) -> ConnectionSlot {
-        let (used_us, evicted) = (Arc::new(AtomicU64::new(self.now_us())), CancellationToken::new());
+        let used_us = Arc::new(AtomicU64::new(self.now_us()));
+        let evicted = CancellationToken::new();
         let networks = eviction::networks(remote);
         let entry = OpenConnection { networks, used_us: Arc::clone(&used_us), evicted: evicted.clone() };
         let mut entries = lock(&self.entries);

@@ -62,7 +62,8 @@ mod tests {
     #[test]
     fn tickets_and_signed_statements_go_and_identifiers_stay() {
         let now = UtcTime::from_unix(1_800_000_000);
-        let (repository, peer) = (TestRepository::new(now), PeerId::from_bytes(&[7; 38]).expect("a valid length"));
+        let repository = TestRepository::new(now);
+        let peer = PeerId::from_bytes(&[7; 38]).expect("a valid length");
         assert_eq!(redact(&format!("join '{}'", repository.ticket(Vec::new()))), "join 'updraft1:[redacted]'");
         assert!(redact(repository.grant(&peer, claims("site"), now).as_str()).ends_with(".[redacted]"));
         let harmless = format!("{peer} at /ip4/192.0.2.1/tcp/4880 has {}", Digest::of(b"artifact"));

@@ -54,10 +54,12 @@ pub async fn activate(
     activation: &Activation,
     subject: &HookContext,
 ) -> (Result<(), StepFailure>, String) {
-    let (directory, timeout) = (link::follow(&root.join("current")), Duration::from_millis(activation.timeout_ms));
+    let directory = link::follow(&root.join("current"));
+    let timeout = Duration::from_millis(activation.timeout_ms);
     let (outcome, refusal) = match &activation.starter {
         StartMethod::Units(units) => {
-            let (since, units) = (SystemTime::now(), &compose::units_for(&directory, units));
+            let since = SystemTime::now();
+            let units = &compose::units_for(&directory, units);
             let mut outcome = service::restart(units, &directory, timeout).await;
             let refusal = service::refusal(&outcome).map(|refusal| {
                 format!("{refusal}; see that the unit is there and that the user the node runs as may restart it")
@@ -87,12 +89,16 @@ pub async fn activate(
         }
         StartMethod::Command(command) => {
             let outcome = run_for_release(root, subject, command, &directory, timeout).await;
-            let refusal = outcome.result.as_ref().err().filter(|_| !outcome.was_started).and_then(|refusal| {
-                // Then no release can be started, and none is at fault.
-                let is_forbidden = || access::is_noexec(root).then(|| refusal.clone());
-                let advice = || format!("{refusal}; correct `activate` in updraft.toml");
-                is_system_command(command, root).then(advice).or_else(is_forbidden)
-            });
+            let refusal = if outcome.was_started {
+                None
+            } else {
+                outcome.result.as_ref().err().and_then(|refusal| {
+                    // Then no release can be started, and none is at fault.
+                    let is_forbidden = || access::is_noexec(root).then(|| refusal.clone());
+                    let advice = || format!("{refusal}; correct `activate` in updraft.toml");
+                    is_system_command(command, root).then(advice).or_else(is_forbidden)
+                })
+            };
             (outcome, refusal)
         }
     };

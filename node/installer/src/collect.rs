@@ -159,7 +159,8 @@ impl InstallDir {
     /// wrote into it are preserved as `kept/<name>`. A subdirectory that another user owns cannot be moved out of its
     /// parent. So the release's own files are deleted first, and the rest is moved as a whole.
     fn finish_removal(&self, name: &str) -> Result<(), InstallError> {
-        let (staging, moved) = (self.root.join("staging"), format!("{REMOVAL_PREFIX}{name}"));
+        let staging = self.root.join("staging");
+        let moved = format!("{REMOVAL_PREFIX}{name}");
         let path = staging.join(&moved);
         if FileStat::at(&path).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
             return Ok(());

@@ -16,7 +16,8 @@ use super::InstallDir;
 
 /// The units that run the release in `tree`, for a subscription that names `units`.
 pub(super) fn units_for(tree: &Path, units: &[String]) -> Vec<String> {
-    let replaced = |unit: &String| ComposeUnits::of(unit).filter(|_| is_bundle(tree)).map(|compose| compose.run);
+    let replaced =
+        |unit: &String| if is_bundle(tree) { ComposeUnits::of(unit).map(|compose| compose.run) } else { None };
     units.iter().map(|unit| replaced(unit).unwrap_or_else(|| unit.clone())).collect()
 }
 

@@ -112,7 +112,8 @@ impl Application {
     /// `None` outside the services that `updraft setup peer --containers` has prepared.
     pub fn new(product: Product) -> Option<Self> {
         std::env::var_os(system::ENGINE_VARIABLE)?;
-        let (project, state) = (compose::project_name(&product), Path::new(system::STATE).join(product.as_str()));
+        let project = compose::project_name(&product);
+        let state = Path::new(system::STATE).join(product.as_str());
         Some(Self { product, project, apps: service::APPS.into(), state })
     }
 
@@ -143,7 +144,8 @@ impl Application {
         if !missing.is_empty() {
             return Err(ContainersError::NotAllowed(missing));
         }
-        let (mut images, mut copies) = (Vec::new(), BTreeMap::new());
+        let mut images = Vec::new();
+        let mut copies = BTreeMap::new();
         for (name, service) in services_mut(&mut model) {
             let image = bundled.get(name).and_then(|image| ReleaseImage::read(&tree, name, image, &self.project));
             let image = image.ok_or_else(|| ContainersError::InvalidImage(name.clone()))?;
@@ -166,7 +168,8 @@ impl Application {
     /// Copies a mounted file or directory to a path that depends on its content. So a service is restarted exactly if
     /// one of its files has changed.
     fn copy_file(&self, tree: &Dir, path: &str) -> io::Result<PathBuf> {
-        let (files, temp) = (self.state.join(FILES_DIRECTORY), self.state.join("copying"));
+        let files = self.state.join(FILES_DIRECTORY);
+        let temp = self.state.join("copying");
         atomic::remove_tree(&temp)?;
         atomic::make_dirs(&temp)?;
         let digest = compose::copy_tree(tree, format!("{FILES_DIRECTORY}/{path}").as_bytes(), &temp.join("content"))?;
@@ -189,7 +192,8 @@ impl Application {
 
     fn supervise(&self) -> Result<std::convert::Infallible, ContainersError> {
         let release = self.accept(&read_permissions(Path::new(system::PERMISSIONS_FILE), &self.product)?)?;
-        let (client, unfinished) = (self.client(), self.state.join(UNFINISHED_FILE));
+        let client = self.client();
+        let unfinished = self.state.join(UNFINISHED_FILE);
         if unfinished.exists() {
             // Engines do not sync what they write. After a power cut, a new layer or container may be incomplete.
             client.down()?;
@@ -226,7 +230,8 @@ impl Application {
 
     /// Loads the missing images, and lets Compose replace the containers that differ from the model.
     fn apply(&self, client: &EngineClient, release: &AcceptedRelease, is_new: bool) -> Result<(), ContainersError> {
-        let (path, text) = (self.state.join(MODEL_FILE), format!("{:#}\n", release.model));
+        let path = self.state.join(MODEL_FILE);
+        let text = format!("{:#}\n", release.model);
         let mut present = images::list(client)?;
         let is_loaded = release.images.iter().all(|image| present.contains(&image.tag));
         if is_new || !is_loaded || std::fs::read_to_string(&path).ok().as_ref() != Some(&text) {

@@ -130,7 +130,8 @@ impl InstallDir {
             tracing::debug!(%error, "a listing cannot be written");
         }
         let some = |paths: &[Vec<u8>]| (!paths.is_empty()).then(|| summarise_paths(paths));
-        let (changed, foreign) = (some(&differences.changed), some(&differences.foreign));
+        let changed = some(&differences.changed);
+        let foreign = some(&differences.foreign);
         Ok(TreeInspection { damage: damage(&differences), changed, foreign, ..TreeInspection::default() })
     }
 
@@ -177,7 +178,8 @@ impl InstallDir {
     pub(super) fn repair(&self, staging: &Path, name: &str, mut listing: TreeListing) -> Result<(), InstallError> {
         let path = self.releases().join(name);
         let opened = |path: &Path| Dir::open(path).map_err(InstallError::io("open", path));
-        let (new, tree) = (opened(staging)?, opened(&path)?);
+        let new = opened(staging)?;
+        let tree = opened(&path)?;
         let found = listing.compare(&tree, &self.shared, true).map_err(InstallError::io("read", &path))?;
         // Before its first use, no program can have a reason to remove anything.
         if self.current().is_some() {

@@ -21,7 +21,8 @@ pub async fn check_health(
     started: SystemTime,
 ) -> CheckResult {
     let Some(policy) = &settings.health else { return CheckResult::default() };
-    let (directory, timeout) = (link::follow(&root.join("current")), Duration::from_millis(policy.timeout_ms));
+    let directory = link::follow(&root.join("current"));
+    let timeout = Duration::from_millis(policy.timeout_ms);
     let units = match (&policy.check, settings.starter()) {
         (HealthProbe::Units(units), _) | (_, Some(StartMethod::Units(units))) => units.as_slice(),
         _ => &[],
@@ -29,7 +30,8 @@ pub async fn check_health(
     let health = service::health(&compose::units_for(&directory, units), &directory, timeout).await;
     let was_restarted = request.restarts.is_some_and(|before| health.restarts > Some(before));
     let restart = was_restarted.then(|| format!("{} crashed, and was restarted", health.units[0]));
-    let crash = health.inactive.clone().filter(|_| health.has_crashed).or(restart);
+    let inactive = if health.has_crashed { health.inactive.clone() } else { None };
+    let crash = inactive.or(restart);
     let passed = || CommandOutcome::new(Ok(()), String::new());
     let mut outcome = match (&crash, &policy.check) {
         (Some(crash), _) => CommandOutcome::failed(crash),
@@ -39,7 +41,10 @@ pub async fn check_health(
         (_, HealthProbe::Command(command)) => run_for_release(root, context, command, &directory, timeout).await,
         (_, HealthProbe::Node) => passed(),
     };
-    if let Some(steps) = settings.steps.as_ref().filter(|_| request.is_probe && outcome.result.is_ok()) {
+    if let Some(steps) = settings.steps.as_ref()
+        && request.is_probe
+        && outcome.result.is_ok()
+    {
         outcome = release_steps::run(root, &directory, ReleaseStep::Health, steps, context, timeout).await;
         outcome.result = outcome.result.map_err(|reason| format!("the step health failed: {reason}"));
     }

@@ -77,7 +77,8 @@ impl InstallDir {
 
     /// Removes the entries of `kept/`, except those of the `limit` most recently removed releases.
     pub(super) fn prune_kept(&self, limit: usize) -> Result<(), InstallError> {
-        let (mut foreign, mut outcome) = (Vec::new(), Ok(()));
+        let mut foreign = Vec::new();
+        let mut outcome = Ok(());
         for (name, _) in self.list_kept(limit)?.into_iter().filter(|(_, is_retained)| !is_retained) {
             let path = self.root.join("kept").join(name);
             match Self::remove_tree(&path) {
@@ -105,7 +106,8 @@ mod tests {
     #[ignore = "needs root, chattr and a file system with attributes"]
     fn an_immutable_file_blocks_no_other_and_is_reported() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
-        let (directory, kept) = (InstallDir::new(scratch.path()), scratch.path().join("kept"));
+        let directory = InstallDir::new(scratch.path());
+        let kept = scratch.path().join("kept");
         for name in ["1-a", "2-b"] {
             fs::create_dir_all(kept.join(name)).expect("writable");
             fs::write(kept.join(name).join("file"), b"x").expect("writable");

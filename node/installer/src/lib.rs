@@ -361,7 +361,8 @@ mod tests {
 
     #[test]
     fn two_names_that_a_file_system_takes_for_one_are_no_fault_of_the_release() {
-        let (path, cause) = (PathBuf::from("/app/staging/1/readme"), io::ErrorKind::AlreadyExists.into());
+        let path = PathBuf::from("/app/staging/1/readme");
+        let cause = io::ErrorKind::AlreadyExists.into();
         let failure = InstallError::Archive(ArchiveError::Io { action: "create", path, cause }).into_failure();
         assert_eq!(failure.cause, FailureCause::Environment);
         assert!(failure.reason.contains("`/app/staging/1/readme`") && failure.reason.contains("differs only in case"));

@@ -305,7 +305,8 @@ impl TreeListing {
     /// Looks up `path`, following links that lead to the release's own files.
     pub(super) fn find(&self, path: &str) -> ListingLookup {
         let mut names: VecDeque<Vec<u8>> = path.split('/').map(|name| name.as_bytes().to_vec()).collect();
-        let (mut resolved, mut links): (Vec<Vec<u8>>, usize) = (Vec::new(), 0);
+        let mut resolved: Vec<Vec<u8>> = Vec::new();
+        let mut links: usize = 0;
         while let Some(name) = names.pop_front() {
             match &*name {
                 b"" | b"." => continue,

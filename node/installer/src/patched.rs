@@ -143,7 +143,8 @@ impl InstallDir {
     pub(super) fn keeping_stamps<T>(&self, change: impl FnOnce() -> T) -> T {
         let names = if self.read_only { self.release_names().unwrap_or_default() } else { Vec::new() };
         let open = |name: String| {
-            let (listing, tree) = (self.listing(&name)?, Dir::open(&self.releases().join(&name)).ok()?);
+            let listing = self.listing(&name)?;
+            let tree = Dir::open(&self.releases().join(&name)).ok()?;
             Some((listing.untouched_files(&tree), listing, tree, name))
         };
         let releases: Vec<_> = names.into_iter().filter_map(open).collect();

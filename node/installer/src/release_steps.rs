@@ -90,7 +90,8 @@ impl InstallDir {
     ) -> (Result<(), StepFailure>, String) {
         let tree = self.releases().join(release_dir);
         let Some(steps) = &settings.steps else { return (Ok(()), String::new()) };
-        let (began, timeout) = (Instant::now(), Duration::from_millis(steps.timeout_ms));
+        let began = Instant::now();
+        let timeout = Duration::from_millis(steps.timeout_ms);
         // Also without such a step: no release may start during a migration.
         if let Err(reason) = wait_for_orphan(&self.root.join(LOCK_FILE), began + timeout).await {
             return (Err(StepFailure { reason, cause: FailureCause::Release }), String::new());
@@ -102,7 +103,8 @@ impl InstallDir {
         }
         // These steps change the data, which no release may use meanwhile.
         let changes_data = matches!(step, ReleaseStep::BeforeStart | ReleaseStep::OnRollback);
-        if let Some(activation) = settings.activation.as_ref().filter(|_| changes_data)
+        if changes_data
+            && let Some(activation) = settings.activation.as_ref()
             && !activation::started_this_process(&self.root, activation)
             && let Err(reason) = activation::stop(&self.root, activation).await
         {
@@ -121,12 +123,16 @@ impl InstallDir {
     ///
     /// If a step needs a unit, and none is configured or can be loaded.
     pub fn require_step_unit(&self, release_dir: &str, settings: &ActivationSettings) -> Result<(), StepFailure> {
-        let (tree, steps) = (self.releases().join(release_dir), settings.steps.as_ref());
+        let tree = self.releases().join(release_dir);
+        let steps = settings.steps.as_ref();
         let needs_unit = |step: &ReleaseStep| {
             executable(&tree, *step).is_some() && steps.is_none_or(|steps| !steps.commands.contains_key(step))
         };
         let is_started = settings.activation.is_some() || steps.is_some();
-        let Some(step) = ReleaseStep::ALL.into_iter().filter(|_| is_started).find(needs_unit) else { return Ok(()) };
+        if !is_started {
+            return Ok(());
+        }
+        let Some(step) = ReleaseStep::ALL.into_iter().find(needs_unit) else { return Ok(()) };
         let problem = match steps.and_then(|steps| steps.unit.as_ref()) {
             Some(unit) => {
                 service::check_unit(unit).map_err(|reason| format!("{reason}; create it, or update the package"))
@@ -152,7 +158,8 @@ mod tests {
     #[tokio::test]
     async fn a_step_waits_for_the_command_of_a_killed_node_but_not_for_ever() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
-        let (directory, tree) = (InstallDir::new(scratch.path()), scratch.path().join("releases/1-a"));
+        let directory = InstallDir::new(scratch.path());
+        let tree = scratch.path().join("releases/1-a");
         fs::create_dir_all(&tree).expect("writable");
         let context =
             HookContext { product: "app".parse().expect("a name"), version: Version::new(1, 0, 0), previous: None };
@@ -177,7 +184,8 @@ mod tests {
     #[test]
     fn a_step_of_a_release_is_neither_skipped_nor_run_by_the_node() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
-        let (directory, tree) = (InstallDir::new(scratch.path()), scratch.path().join("releases/1-a"));
+        let directory = InstallDir::new(scratch.path());
+        let tree = scratch.path().join("releases/1-a");
         fs::create_dir_all(tree.join(ReleaseStep::DIRECTORY)).expect("writable");
         fs::write(tree.join(ReleaseStep::DIRECTORY).join("before-start"), "").expect("writable");
         let mut steps = StepSettings { unit: None, commands: BTreeMap::new(), timeout_ms: 1_000 };

@@ -75,7 +75,9 @@ impl InstallDir {
         if self.shared.is_empty() || !self.has_release(name) {
             return Ok(());
         }
-        let (mut listing, tree, store) = (self.listing(name), self.releases().join(name), self.root.join(SHARED_DIR));
+        let mut listing = self.listing(name);
+        let tree = self.releases().join(name);
+        let store = self.root.join(SHARED_DIR);
         let is_running = self.is_installed(name);
         let is_newest = |path: &SharedPath| {
             let stat = |root: &Path| FileStat::at(&root.join(path.as_str())).ok();
@@ -127,7 +129,8 @@ impl InstallDir {
         let store = self.root.join(SHARED_DIR);
         atomic::make_dirs(&store).map_err(InstallError::io("create", &store))?;
         let opened = |path: &Path| Dir::open(path).map_err(InstallError::io("open", path));
-        let (tree_dir, store_dir) = (opened(tree)?, opened(&store)?);
+        let tree_dir = opened(tree)?;
+        let store_dir = opened(&store)?;
         let mut refused = Vec::new();
         for path in self.shared.iter() {
             let link = || {
@@ -153,13 +156,15 @@ impl InstallDir {
     }
 
     fn link(&self, tree: &Dir, store: &Dir, path: &SharedPath, name: &str, is_newest: bool) -> io::Result<()> {
-        let (path, is_directory) = (path.as_str().as_bytes(), path.is_directory);
+        let is_directory = path.is_directory;
+        let path = path.as_str().as_bytes();
         tree_ops::create_parents(store, path)?;
         if is_under_link(tree, path) {
             return Ok(());
         }
         tree_ops::create_parents(tree, path)?;
-        let (target, is_shared) = (link_target(path), exists(store, path)?);
+        let target = link_target(path);
+        let is_shared = exists(store, path)?;
         if !exists(tree, path)? {
             if !is_shared && is_directory {
                 store.create_dir(path, 0o755)?;

@@ -18,7 +18,8 @@ const ENTRY_OVERHEAD_BYTES: u64 = 4096;
 impl InstallDir {
     fn check_space(&self, release: &Release) -> Result<(), InstallError> {
         let free = file::free_space(&self.root).map_err(InstallError::io("look at", &self.root))?;
-        let (path, entries) = (self.root.clone(), release.content.entries);
+        let path = self.root.clone();
+        let entries = release.content.entries;
         let overhead = entries.saturating_mul(ENTRY_OVERHEAD_BYTES);
         let needed = release.content.length.saturating_add(overhead).saturating_add(RESERVE_BYTES);
         match free.inodes {

@@ -71,7 +71,8 @@ pub(super) fn copy(from: &Dir, path: &[u8], to: &Dir, new: &[u8]) -> io::Result<
             set_mode(to.dir(new)?.file(), mode)
         }
         _ => {
-            let (mut old, mut file) = (from.read(path)?, to.create(new, 0o600)?);
+            let mut old = from.read(path)?;
+            let mut file = to.create(new, 0o600)?;
             io::copy(&mut old, &mut file)?;
             copy_owner(&old, &file);
             set_mode(&file, mode)?;

@@ -104,7 +104,8 @@ async fn map_by_pcp(
     let lifetime_seconds = u32::try_from(LEASE_TTL.as_secs()).ok();
     let options =
         PortMappingOptions { external_port: Some(external_port), lifetime_seconds, timeout_config: Some(PCP_TIMEOUT) };
-    let (router, local_ip) = (target.router.into(), target.local_ip.into());
+    let router = target.router.into();
+    let local_ip = target.local_ip.into();
     let request = pcp::BaseMapRequest::new(router, local_ip, InternetProtocol::Tcp, target.local_port);
     match pcp::port_mapping(request, Some(nonce), None, options).await {
         Err(pcp::Failure::UnsupportedVersion(_) | pcp::Failure::Timeout | pcp::Failure::InvalidResponse(_)) => {}
@@ -173,7 +174,8 @@ pub fn start(
                 let (result, delay) = match result {
                     Ok((ip, mapping)) => {
                         let address = format!("/ip4/{ip}/tcp/{}", mapping.external_port());
-                        (current, failures) = (Some(mapping), 0);
+                        current = Some(mapping);
+                        failures = 0;
                         lease = target.as_ref().ok().map(|target| (*target, Instant::now() + LEASE_TTL));
                         (Ok(address), RENEW_INTERVAL)
                     }

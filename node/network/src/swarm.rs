@@ -325,7 +325,8 @@ fn listen(swarm: &mut Swarm<behaviour::Behaviour>, config: &SwarmConfig) -> Resu
     let addresses: Vec<Multiaddr> = config.listen.iter().map(|text| parse(text)).collect::<Result<_, _>>()?;
     // Check all ports before listening on any: a socket of this node must not look like that of another program.
     let free: Vec<io::Result<()>> = addresses.iter().map(check_port).collect();
-    let (mut absent, mut unavailable) = (Vec::new(), None);
+    let mut absent = Vec::new();
+    let mut unavailable = None;
     for ((text, address), free) in config.listen.iter().zip(addresses).zip(free) {
         let Err(source) = free.and_then(|()| listen_on(swarm, address.clone())) else { continue };
         let error = SwarmError::Listen { address: text.clone(), source };

@@ -137,7 +137,10 @@ impl BlockQueue {
         while let Some(last) = run.back() {
             bytes += u64::from(last.block.length);
             let next = self.waiting.iter().position(|next| joins(last, next));
-            let Some(index) = next.filter(|_| bytes < MAX_REQUEST_BYTES) else { break };
+            if bytes >= MAX_REQUEST_BYTES {
+                break;
+            }
+            let Some(index) = next else { break };
             run.extend(self.waiting.remove(index));
         }
         run
@@ -252,7 +255,8 @@ impl WebSeedClient {
                 for (index, WebBlockRequest { handle, artifact, block, .. }) in run.into_iter().enumerate() {
                     // Cancelled blocks are no longer pending. One failure is reported even so.
                     if lock(&self.queue).pending.remove(&(handle, block)) || index == 0 {
-                        let (seed, reason) = (self.id.clone(), reason.clone());
+                        let seed = self.id.clone();
+                        let reason = reason.clone();
                         self.emit(Input::WebSeedFailed { seed, artifact, block, reason }).await;
                     }
                 }
@@ -294,13 +298,15 @@ impl WebSeedClient {
             return self.read_blocks(run).await;
         }
         let (Some(first), Some(last)) = (run.front(), run.back()) else { return Ok(()) };
-        let (start, end) = (first.block.offset, last.block.end());
+        let start = first.block.offset;
+        let end = last.block.end();
         let key = self.key_of(first).await?;
         let mut response = self.request_range(first, end).await?;
         let is_whole = response.status() == StatusCode::OK;
         let (mut offset, end) = if is_whole { (0, first.length) } else { (start, end) };
         {
-            let (artifact, mut queue) = (first.artifact, lock(&self.queue));
+            let artifact = first.artifact;
+            let mut queue = lock(&self.queue);
             queue.ignores_ranges = is_whole;
             if is_whole {
                 // Another queued block may lie earlier in the file.
@@ -355,11 +361,13 @@ impl WebSeedClient {
     async fn handle_block(&self, wanted: &WebBlockRequest, mut bytes: Vec<u8>, key: Option<ArtifactKey>) {
         let WebBlockRequest { handle, artifact, block, .. } = *wanted;
         if !lock(&self.queue).pending.remove(&(handle, block)) {
-            let (peer, cancelled) = (self.id.clone(), Some(artifact));
+            let peer = self.id.clone();
+            let cancelled = Some(artifact);
             self.emit(Input::Swarm(SwarmInput::BlockUnwanted { peer, cancelled, block })).await;
             return;
         }
-        let (backend, id) = (Arc::clone(&self.backend), self.id.clone());
+        let backend = Arc::clone(&self.backend);
+        let id = self.id.clone();
         let storing = blocking(move || {
             if let Some(key) = &key {
                 cipher::apply_keystream(key, block.offset, &mut bytes);
@@ -388,7 +396,8 @@ async fn read_block(response: &mut Response, left_over: &mut Bytes, length: usiz
 
 /// Fails unless the body is the requested range or the whole artifact: some servers and proxies ignore ranges.
 fn require_artifact(response: &Response, wanted: &WebBlockRequest) -> Result<(), String> {
-    let (status, start) = (response.status(), wanted.block.offset);
+    let status = response.status();
+    let start = wanted.block.offset;
     let range = response.headers().get(CONTENT_RANGE).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let is_page = response.headers().get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"text/html"));
     let length = match status {

@@ -216,7 +216,8 @@ fn make_writable(directory: &Dir) -> io::Result<()> {
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     file::rename(from, to)?;
     emit_step(|| DiskStep::Rename { from: from.into(), to: to.into() });
-    let (source, target) = (parent_of(from), parent_of(to));
+    let source = parent_of(from);
+    let target = parent_of(to);
     sync_dir(target)?;
     if source == target { Ok(()) } else { sync_dir(source) }
 }
@@ -260,7 +261,8 @@ pub fn remove_leftovers(directory: &Path) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
         if is_temp_name(&entry.file_name()) {
-            let (path, is_dir) = (entry.path(), entry.file_type()?.is_dir());
+            let path = entry.path();
+            let is_dir = entry.file_type()?.is_dir();
             let removed = if is_dir { file::remove_dir_all(&path) } else { file::remove_file(&path) };
             removed?;
         }

@@ -109,7 +109,8 @@ struct CommandOutput<Out, Err> {
 impl<Out: AsyncRead + Unpin, Err: AsyncRead + Unpin> CommandOutput<Out, Err> {
     /// Waits for output on either pipe, and appends it to the tail. Cancel safe.
     async fn read_next(&mut self) {
-        let (mut out, mut err) = ([0; 1024], [0; 1024]);
+        let mut out = [0; 1024];
+        let mut err = [0; 1024];
         tokio::select! {
             count = read_some(&mut self.out, &mut out) => self.tail.push(&out[..count]),
             count = read_some(&mut self.err, &mut err) => self.tail.push(&err[..count]),
@@ -168,7 +169,8 @@ pub async fn run_with_input(spec: &CommandSpec<'_>, input: Stdio) -> CommandOutc
             return CommandOutcome { was_started: false, ..CommandOutcome::failed(reason) };
         }
     };
-    let (out, err) = (child.stdout.take().and_then(output_reader), child.stderr.take().and_then(output_reader));
+    let out = child.stdout.take().and_then(output_reader);
+    let err = child.stderr.take().and_then(output_reader);
     let mut output = CommandOutput { out, err, tail: OutputTail::default() };
     let status = loop {
         tokio::select! {

@@ -65,7 +65,9 @@ pub struct FreeSpace {
 /// Returns the size in bytes of the file at `path`, or the total size of all files below it. Unreadable entries count
 /// as zero, and a file with several hard links counts once.
 pub fn bytes_below(path: &Path) -> u64 {
-    let (mut bytes, mut pending, mut linked) = (0_u64, vec![path.to_owned()], HashSet::new());
+    let mut bytes = 0_u64;
+    let mut pending = vec![path.to_owned()];
+    let mut linked = HashSet::new();
     while let Some(path) = pending.pop() {
         match FileStat::at(&path) {
             Ok(stat) if stat.kind == FileKind::Directory => {

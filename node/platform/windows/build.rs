@@ -9,7 +9,8 @@ fn main() {
     if !env::var("TARGET").is_ok_and(|target| target.ends_with("-windows-gnu")) {
         return;
     }
-    let (output, version) = (env::var("OUT_DIR").expect("cargo sets it"), env!("CARGO_PKG_VERSION"));
+    let output = env::var("OUT_DIR").expect("cargo sets it");
+    let version = env!("CARGO_PKG_VERSION");
     let numbers = version.split(['.', '-', '+']).take(3).collect::<Vec<_>>().join(",");
     // 0x40004: 32-bit Windows NT or later. 0x409 and 1200 (0x4B0): English, in UTF-16.
     let script = format!(

@@ -72,7 +72,9 @@ impl BuiltArtifact {
         let about = |error: ArchiveError| error.with_path(path);
         let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
         let DetectedFormat { archive, packed } = foreign::detect(temp.path(), &name).map_err(about)?;
-        if let Some(archive) = archive.filter(|_| request.strip_top || !is_published_as_file(request)) {
+        if let Some(archive) = archive
+            && (request.strip_top || !is_published_as_file(request))
+        {
             let scratch = store.temp_dir().map_err(PublishError::Temporary)?;
             let mut made = store.temp_file().map_err(PublishError::Temporary)?;
             let packed = foreign::unpack(temp.path(), archive, scratch.path(), progress)
@@ -92,9 +94,13 @@ impl BuiltArtifact {
         let (name, warnings) = sanitise_name(&name)?;
         let inspected = updraft_archive::inspect(temp.path(), ArtifactFormat::File, progress).map_err(about)?;
         let hashes = hashes(&mut temp).map_err(PublishError::Temporary)?;
-        let run_problem = packed.filter(|_| !request.as_file).map(|what| {
+        let run_problem = if request.as_file {
+            None
+        } else {
+            packed.map(|what| {
             format!("`{name}` is {what}: it would be installed as one file that nobody unpacks. Publish the directory itself, or a tar archive of it")
-        });
+        })
+        };
         let built = Self::new(temp, inspected, ArtifactFormat::File, name, warnings);
         Ok(Self { hashes, run_problem: run_problem.or(built.run_problem), ..built })
     }
@@ -120,7 +126,8 @@ impl BuiltArtifact {
         view: &CatalogView,
         store: &Store,
     ) -> Result<Self, PublishError> {
-        if let Some(refused) = self.packed.lints.portability_error().filter(|_| needs_portable_paths(&request.platform))
+        if let Some(refused) = self.packed.lints.portability_error()
+            && needs_portable_paths(&request.platform)
         {
             return Err(ArchiveError::from(refused.clone()).into());
         }
@@ -130,7 +137,7 @@ impl BuiltArtifact {
         let is_suspect = !request.yes && (self.run_problem.is_some() || moving.is_some());
         let previous = is_suspect.then(|| PreviousRelease::find(request, view, store)).flatten();
         if let Some(previous) = previous.filter(|previous| previous.survey.has_executable()) {
-            let moves = moving.as_ref().filter(|_| previous.survey.top_dir_warning().is_none());
+            let moves = if previous.survey.top_dir_warning().is_none() { moving.as_ref() } else { None };
             if let Some(why) = self.run_problem.as_ref().or(moves) {
                 return Err(PublishError::LosesPrograms { why: why.clone(), before: previous.version.clone() });
             }

@@ -144,7 +144,8 @@ struct MetadataEditor<'a> {
 
 impl MetadataEditor<'_> {
     fn root(&mut self) -> &mut Root {
-        let (expires, current) = (self.expires, self.trusted.root());
+        let expires = self.expires;
+        let current = self.trusted.root();
         self.root.get_or_insert_with(|| Root { expires, ..Root::clone(current) })
     }
 
@@ -202,7 +203,8 @@ impl MetadataEditor<'_> {
             }
         }
         for product in &change.remove_products {
-            let (role, delegations) = (RoleName::releases(product), self.delegations()?);
+            let role = RoleName::releases(product);
+            let delegations = self.delegations()?;
             delegations.roles.retain(|delegated| delegated.name != role);
             let roles = &delegations.roles;
             delegations.keys.retain(|keyid, _| roles.iter().any(|role| role.keyids.contains(keyid)));

@@ -188,12 +188,15 @@ impl ComposeSource {
     pub fn write(mut self, release: &Path, arch: &str, note: &mut dyn FnMut(String)) -> Result<(), BundleError> {
         file::create_public_dir(release).map_err(BundleError::io(release))?;
         self.copy_files(release, note)?;
-        let (mut images, mut layers, mut volumes) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
+        let mut images = BTreeMap::new();
+        let mut layers = BTreeMap::new();
+        let mut volumes = Vec::new();
         for (name, service) in services_mut(&mut self.model) {
             let scratch = tempfile::tempdir_in(atomic::parent_of(release)).map_err(BundleError::io(release))?;
             let image_name = service.get("image").and_then(Value::as_str).unwrap_or_default().to_owned();
             let own_source = self.image_sources.get(name);
-            let (source, base) = (own_source.unwrap_or(&image_name), own_source.map(|_| self.base.as_path()));
+            let source = own_source.unwrap_or(&image_name);
+            let base = own_source.map(|_| self.base.as_path());
             let image = ImageRequest { source, base, name: Some(&image_name), arch }.fetch(scratch.path())?;
             note(format!("{name}: {source} has the id {}", &Digest::of(&image.config_bytes).to_string()[..12]));
             images.insert(name.clone(), add_image(&image, name, release, &mut layers)?);

@@ -80,7 +80,8 @@ impl ImageRequest<'_> {
 
     /// The path of the layout or archive, after a download if one is needed, and the name that the source gives.
     fn locate(&self, scratch: &Path) -> Result<(PathBuf, Option<&str>), BundleError> {
-        let (source, copy) = (self.source, scratch.join("copy"));
+        let source = self.source;
+        let copy = scratch.join("copy");
         let save = |name: &str| run(Command::new("docker").args(["save", "--output"]).arg(&copy).args(["--", name]));
         if let Some(base) = self.base {
             if let Some(rest) = LOCAL_TRANSPORTS.iter().find_map(|prefix| source.strip_prefix(prefix)) {
@@ -118,7 +119,8 @@ impl ImageRequest<'_> {
     }
 
     fn choose(&self, mut images: Vec<SourceImage>, name: Option<&str>) -> Result<SourceImage, BundleError> {
-        let (source, platform) = (self.source.to_owned(), format!("linux-{}", self.arch));
+        let source = self.source.to_owned();
+        let platform = format!("linux-{}", self.arch);
         let mut found: Vec<String> = images.iter().map(SourceImage::describe).collect();
         found.dedup();
         images.retain(|image| image.platform() == platform && name.is_none_or(|name| image.has_name(name)));
@@ -164,7 +166,8 @@ fn list(directory: &Path) -> Vec<SourceImage> {
         SourceImage::read(names, &blob(&manifest["config"])?, layers?)
     };
     let top = |name| read_json(&directory.join(name)).map_or(Value::Null, |(_, value)| value);
-    let (mut images, mut pending) = (Vec::new(), BTreeMap::new());
+    let mut images = Vec::new();
+    let mut pending = BTreeMap::new();
     for (number, entry) in items(&top("index.json")["manifests"]).enumerate() {
         let keys = ["org.opencontainers.image.ref.name", "io.containerd.image.name"];
         let names = texts(keys.iter().map(|key| &entry["annotations"][key]));
@@ -216,7 +219,8 @@ impl SourceImage {
 pub(super) fn copy_layer(from: &Path, expected: Digest, to: &Path) -> Result<(), BundleError> {
     let copy = || -> io::Result<Digest> {
         let mut source = super::open(from).map_err(io::Error::other)?;
-        let (mut head, mut hasher) = (Vec::new(), Hasher::new());
+        let mut head = Vec::new();
+        let mut hasher = Hasher::new();
         source.by_ref().take(8).read_to_end(&mut head)?;
         source.rewind()?;
         let target = file::create_new(to, 0o644)?;

@@ -141,8 +141,10 @@ pub struct NewRepository {
 /// If the keys cannot be created or used.
 pub fn create(keys: &KeyStore, products: &[Product], now: UtcTime) -> Result<NewRepository, PublishError> {
     let make = |role: &RoleName| Ok::<_, KeysError>(keys.get_or_generate(&role.file_stem())?.public());
-    let (root, targets) = (make(&RoleName::root())?, make(&RoleName::targets())?);
-    let (snapshot, timestamp) = (make(&RoleName::snapshot())?, make(&RoleName::timestamp())?);
+    let root = make(&RoleName::root())?;
+    let targets = make(&RoleName::targets())?;
+    let snapshot = make(&RoleName::snapshot())?;
+    let timestamp = make(&RoleName::timestamp())?;
     let public = |top| match top {
         TopRole::Root => root.clone(),
         TopRole::Targets => targets.clone(),
@@ -274,11 +276,13 @@ pub fn prepare(
     if let Some(existing) = existing {
         // A publication whose result was lost may be repeated, but only with the identical artifact.
         if prepared.release.artifact != existing.artifact {
-            let (wanted, existing) = (request.version.clone(), existing.id.version.clone());
+            let wanted = request.version.clone();
+            let existing = existing.id.version.clone();
             return Err(RuleError::Exists { wanted, existing }.into());
         }
         if !existing.channels.contains(&request.channel) {
-            let (version, channel) = (&request.version, &request.channel);
+            let version = &request.version;
+            let channel = &request.channel;
             return Err(RuleError::from(format!(
                 "{version} was published before, and not signed for channel '{channel}'; publish the next version for both, with --also-on {channel}"
             ))
@@ -323,8 +327,10 @@ fn same_files_warning(new: &Release, view: &CatalogView) -> Option<String> {
 /// Splits a built artifact into its file and its release.
 fn into_prepared(request: &PublishRequest, built: BuiltArtifact) -> (NamedTempFile, PreparedRelease) {
     let BuiltArtifact { temp, packed, format, name, warnings, hashes, .. } = built;
-    let (artifact, length) = (*packed.manifest.artifact(), packed.manifest.length());
-    let (content, manifest) = (packed.content, patches::manifest_ref(&packed.manifest));
+    let artifact = *packed.manifest.artifact();
+    let length = packed.manifest.length();
+    let content = packed.content;
+    let manifest = patches::manifest_ref(&packed.manifest);
     let mut release = Release {
         artifact,
         length,
@@ -395,7 +401,10 @@ pub fn validate_request<'a>(
 /// Refuses a release with `--min-from` if no earlier release in the channel reaches that version. The missing release
 /// could not be published afterwards, because channels do not move to older versions.
 fn check_upgrade_path(request: &PublishRequest, view: &CatalogView) -> Result<(), PublishError> {
-    let Some(from) = request.min_from.as_ref().filter(|_| !request.yes) else { return Ok(()) };
+    if request.yes {
+        return Ok(());
+    }
+    let Some(from) = request.min_from.as_ref() else { return Ok(()) };
     let is_before = |old: &&Arc<Release>| {
         old.id.version < request.version
             && old.id.platform.runs_on(&request.platform)

@@ -59,7 +59,8 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let keys = KeyStore::at(directory.path().to_owned());
         let members = MembersKeys::new(keys.clone());
-        let (old, new) = (SigningKey::from_seed([1; 32]), SigningKey::from_seed([2; 32]));
+        let old = SigningKey::from_seed([1; 32]);
+        let new = SigningKey::from_seed([2; 32]);
         let found = |role: &[PublicKey]| {
             let found = members.signing_keys(role).map_err(|error| error.to_string())?;
             Ok::<_, String>(found.iter().map(SigningKey::public).collect::<Vec<_>>())

@@ -106,7 +106,8 @@ pub async fn copy(
         existing.extend(to.list(prefix).await?);
     }
     let is_plain = filter.is_plain || new.trusted.admits_guests();
-    let (version, valid_until) = (view.timestamp_version(), valid_until(&new));
+    let version = view.timestamp_version();
+    let valid_until = valid_until(&new);
     let warnings = closed_stages(&view, &filter.products);
     let report = MirrorReport { version, valid_until, is_plain, files: 0, bytes: 0, removed: 0, missing: 0, warnings };
     let mut job = MirrorJob { from, to, existing, progress: Arc::clone(progress), report };
@@ -158,7 +159,8 @@ fn valid_until(signed: &MetadataSet) -> UtcTime {
 async fn read_newest(from: &dyn MirrorSource) -> io::Result<(MetadataSet, CatalogView, Vec<(String, Vec<u8>)>)> {
     for _ in 0..MAX_ATTEMPTS {
         let Some(signed) = MetadataSet::read(|path, max_bytes| read(from, path, max_bytes)).await? else { continue };
-        let (mut files, mut digests) = (Vec::new(), BTreeMap::new());
+        let mut files = Vec::new();
+        let mut digests = BTreeMap::new();
         let wanted = signed.channel_files();
         for file in &wanted {
             let Some(bytes) = read(from, file.path.clone(), file.length).await? else { break };
@@ -294,8 +296,11 @@ fn closed_stages(view: &CatalogView, products: &BTreeSet<Product>) -> Vec<String
     for ((product, channel), policy) in &view.channels {
         let is_stuck = |offer: &&Offer| offer.open < offer.stages.len() && !policy.advances_by_clock();
         let newest = policy.offers.iter().rfind(|offer| policy.is_active(offer));
-        if let Some(offer) = newest.filter(is_stuck).filter(|_| products.is_empty() || products.contains(product)) {
-            let (name, version) = (format!("{product}:{channel}"), &offer.version);
+        if let Some(offer) = newest.filter(is_stuck)
+            && (products.is_empty() || products.contains(product))
+        {
+            let name = format!("{product}:{channel}");
+            let version = &offer.version;
             warnings.push(format!(
                 "{name}: not all stages of {version} are open, and a copy does not open them; copy again once they are, or first run `updraft channel advance {name} {version}` or `updraft channel set {name} --advance clock`"
             ));

@@ -95,7 +95,7 @@ impl PreparedRelease {
         // An old seed refuses a patch to a listed release, and no machine rolls back across an irreversible one.
         let is_reversible =
             !recompression.is_absent() && self.release.irreversible_since.as_ref() != Some(&self.release.id.version);
-        let rollback_target = bases.iter().map(|base| &base.id.version).max().filter(|_| is_reversible);
+        let rollback_target = if is_reversible { bases.iter().map(|base| &base.id.version).max() } else { None };
         for base in &bases {
             begin(&base.id.version);
             let mut old = read_index(base, store)?;
@@ -108,7 +108,7 @@ impl PreparedRelease {
             if rollback_target == Some(&base.id.version) {
                 // The level of a release is not signed. A wrong one only keeps machines from packing its artifact.
                 let level = self.level.or(DEFAULT_LEVEL.try_into().ok());
-                let level = level.filter(|_| base.format == ArtifactFormat::TarZst);
+                let level = if base.format == ArtifactFormat::TarZst { level } else { None };
                 let reverse = make_within_space(&mut new, &mut old, base, recompression, store).and_then(|made| {
                     let is_useful = made.bytes.len() as u64 <= max_useful_bytes(base);
                     is_useful.then(|| prepare((&self.release, &new), (base, &old), level, &made, store)).transpose()
@@ -142,7 +142,8 @@ impl PreparedRelease {
             self.warnings.push(format!("the patch from {from} does not see into compressed files: {error}"));
         }
         for file in made.opaque_files.iter().filter(|file| is_main_cause(file.length, length)) {
-            let (name, format) = (self.name_of(&file.path), file.format);
+            let name = self.name_of(&file.path);
+            let format = file.format;
             let warning = format!(
                 "{name} is compressed with {format}, so a small change makes a large patch; compress it with gzip or plain `xz`, or not at all"
             );
@@ -151,7 +152,8 @@ impl PreparedRelease {
             }
         }
         if length > max_useful_bytes(&self.release) {
-            let (length, whole) = (bytes(length), bytes(self.release.length));
+            let length = bytes(length);
+            let whole = bytes(self.release.length);
             let advice = if recompression.is_absent() {
                 "; update Updraft at the seed if compressed files are the cause"
             } else {

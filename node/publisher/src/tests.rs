@@ -30,7 +30,8 @@ fn a_product_that_is_not_there_yet_is_named() {
 #[test]
 fn a_release_that_needs_one_which_is_not_there_is_refused() {
     let directory = tempfile::tempdir().expect("a directory");
-    let (keys, product): (_, Product) = (KeyStore::new(directory.path()), "app".parse().expect("a name"));
+    let keys = KeyStore::new(directory.path());
+    let product: Product = "app".parse().expect("a name");
     let now = UtcTime::from_unix(1_800_000_000);
     let made = create(&keys, std::slice::from_ref(&product), now).expect("made");
     let mut view = CatalogView::new(&made.signed.trusted, &BTreeMap::new());
@@ -49,7 +50,8 @@ fn a_release_that_needs_one_which_is_not_there_is_refused() {
 #[test]
 fn a_push_that_is_repeated_on_the_same_day_has_the_same_bytes() {
     let directory = tempfile::tempdir().expect("a directory");
-    let (keys, product) = (KeyStore::new(directory.path()), "app".parse().expect("a name"));
+    let keys = KeyStore::new(directory.path());
+    let product = "app".parse().expect("a name");
     let made = create(&keys, std::slice::from_ref(&product), at(0)).expect("made");
     let view = CatalogView::new(&made.signed.trusted, &BTreeMap::new());
     let signed = |at| sign(&product, None, &[], &view, &keys, at).expect("signed");
@@ -78,7 +80,8 @@ fn publishing_renews_what_expires_or_has_expired() {
 #[test]
 fn a_build_that_comes_late_does_not_bring_back_what_was_yanked() {
     let directory = tempfile::tempdir().expect("a directory");
-    let (keys, product): (_, Product) = (KeyStore::new(directory.path()), "app".parse().expect("a name"));
+    let keys = KeyStore::new(directory.path());
+    let product: Product = "app".parse().expect("a name");
     let made = create(&keys, std::slice::from_ref(&product), at(0)).expect("made");
     let mut view = CatalogView::new(&made.signed.trusted, &BTreeMap::new());
     let policy = ChannelPolicy {
@@ -88,7 +91,8 @@ fn a_build_that_comes_late_does_not_bring_back_what_was_yanked() {
     };
     view.channels.insert((product.clone(), Channel::stable()), Arc::new(policy));
     let id = |minor| {
-        let (product, version) = (product.clone(), Version::new(1, minor, 0));
+        let product = product.clone();
+        let version = Version::new(1, minor, 0);
         ReleaseId { product, version, platform: Platform::any() }
     };
     let may_come = |minor| push_rule::check_version(&view, &id(minor), &Channel::stable()).is_ok();

@@ -121,7 +121,8 @@ pub(super) fn call_offline(
 
 /// Prepares the stopped seed in `data_dir` for a recovery. It leaves its bucket, whose backup the thief can read.
 pub(super) fn recover(data_dir: &Path, since: UtcTime) -> Result<RecoveryReport, CommandError> {
-    let (data_dir, bucket) = (data_dir.to_owned(), Some(BucketOrOff(None)));
+    let data_dir = data_dir.to_owned();
+    let bucket = Some(BucketOrOff(None));
     let config =
         updraft_config::load(ConfigLayer { data_dir: Some(data_dir.clone()), bucket, ..ConfigLayer::default() })?
             .config;

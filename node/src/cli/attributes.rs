@@ -76,7 +76,8 @@ mod tests {
     #[test]
     fn only_a_tauri_signature_is_added_automatically() {
         let scratch = tempfile::tempdir().expect("a directory");
-        let (app, signature_path) = (scratch.path().join("app.AppImage"), scratch.path().join("app.AppImage.sig"));
+        let app = scratch.path().join("app.AppImage");
+        let signature_path = scratch.path().join("app.AppImage.sig");
         let taken = |named: &[(&str, &str)]| {
             let mut parsed = named.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
             add_signature(&app, &mut parsed);

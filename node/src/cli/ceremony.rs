@@ -160,7 +160,8 @@ fn render(view: &CeremonyView, painter: Painter) -> String {
     }
     let _ = writeln!(text, "\n{}", painter.paint(Style::Bold, "signatures so far"));
     for row in &view.signatures {
-        let (role, by) = (printable(&row.role.to_string()), printable(&row.by.to_string()));
+        let role = printable(&row.role.to_string());
+        let by = printable(&row.by.to_string());
         let count = format!("{} of {} as {by} {} asks", row.signed.len(), row.threshold, row.by_version);
         let style = if row.reached { Style::Good } else { Style::Warn };
         let _ = writeln!(text, "  {role}: {}", painter.paint(style, &count));
@@ -278,7 +279,8 @@ fn sign_locally(
     if !output.confirm(yes, "Sign this with the keys here?")? {
         return Err(CommandError::error("nothing was signed"));
     }
-    let (authorised, mut signing) = (ceremony.authorised(), programs.open()?);
+    let authorised = ceremony.authorised();
+    let mut signing = programs.open()?;
     let mut ids = programs.signers.iter().zip(signing.iter().map(|signer| signer.public().id()));
     if let Some((program, keyid)) = ids.find(|(_, keyid)| !authorised.lists(keyid)) {
         let text = format!("the key {} of the signer {} may not sign this", keys::short_id(&keyid), program.display());
@@ -306,7 +308,8 @@ fn sign(args: &SignArgs, global: &GlobalArgs, output: &mut Output) -> Result<(),
 fn write(ceremony: &Ceremony, file: &Path, output: &mut Output) -> Result<(), CommandError> {
     atomic::write(file, &ceremony.encode(), 0o644).map_err(|error| CommandError::cannot_write(file, &error))?;
     output.print(&view(ceremony), render)?;
-    let (command, file) = (runtime::command_for(ceremony), shell_quote(file));
+    let command = runtime::command_for(ceremony);
+    let file = shell_quote(file);
     match ceremony.finish() {
         Ok(_) => output.note(format_args!("all signatures are there; at the seed: {command} apply {file}")),
         Err(error) => {

@@ -235,7 +235,8 @@ fn parse_percent(text: &str) -> Result<u8, &'static str> {
 
 impl ChannelArgs {
     fn request(&self, change: ChannelChange, dry_run: bool) -> ApiRequest {
-        let (product, channel) = (self.target.product.clone(), self.target.channel.clone());
+        let product = self.target.product.clone();
+        let channel = self.target.channel.clone();
         let channel = channel.unwrap_or_else(Channel::stable);
         ApiRequest::ChangeChannel(Box::new(ChannelRequest { product, channel, change, dry_run }))
     }

@@ -61,8 +61,8 @@ impl BundleFlags {
             (None, None) => return Ok(None),
         };
         if !source.permissions.is_empty() {
-            let (file, line) =
-                (system::PERMISSIONS_FILE, format!("allow.{} = {}", json!(request.product), json!(source.permissions)));
+            let file = system::PERMISSIONS_FILE;
+            let line = format!("allow.{} = {}", json!(request.product), json!(source.permissions));
             output.warn(&format!("machines refuse this release unless their {file} has: {line}"));
         }
         // /tmp is often in memory, and images are large.

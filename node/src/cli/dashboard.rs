@@ -71,7 +71,8 @@ pub(crate) fn run(args: &DashboardArgs, global: &GlobalArgs, output: &mut Output
         }
         // A service may start before its node.
         return block_on(async {
-            let (mut signals, mut listener) = (listen_for_stop()?, proxy.listen()?);
+            let mut signals = listen_for_stop()?;
+            let mut listener = proxy.listen()?;
             let dashboard = server::DashboardState { proxy: Some(proxy.clone()), ..state };
             let view = DashboardUrlView { schema: Schema, url: proxy.public_url.to_string() };
             output.print(&view, |view, _| format!("{}\n", view.url))?;
@@ -115,7 +116,8 @@ impl DashboardServer {
         };
         let listener = TcpListener::bind(address).await.map_err(listen_error)?;
         let address = listener.local_addr().map_err(listen_error)?;
-        let (codes, stop) = (dashboard.auth.codes(), CancellationToken::new());
+        let codes = dashboard.auth.codes();
+        let stop = CancellationToken::new();
         spawn(updraft_gateway::accept(listener, server::routes(Arc::new(dashboard)), stop.clone()));
         Ok(Self { address, codes, stop })
     }

@@ -27,7 +27,8 @@ pub(crate) struct EventsArgs {
 /// Prints events until there are no more, or the reader closes stdout.
 pub(crate) fn run(args: &EventsArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let data_dir = global.data_dir()?;
-    let (mut since, mut client) = (args.since, ApiClient::connect(&data_dir)?);
+    let mut since = args.since;
+    let mut client = ApiClient::connect(&data_dir)?;
     loop {
         match print_events(client, args.follow, &mut since, output) {
             Err(error) if args.follow && error.exit_code() == ExitCode::NodeUnreachable => {

@@ -31,7 +31,8 @@ pub(crate) struct FetchArgs {
 pub(crate) fn run(args: &FetchArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let data_dir = global.data_dir()?;
     let request = |output: Option<&Path>| {
-        let (product, version) = (args.release.product.clone(), args.release.version.clone());
+        let product = args.release.product.clone();
+        let version = args.release.version.clone();
         ApiRequest::Fetch { product, version, platform: args.platform.clone(), output: output.map(Path::to_owned) }
     };
     let view: FetchView = match &args.output {
@@ -46,7 +47,8 @@ pub(crate) fn run(args: &FetchArgs, global: &GlobalArgs, output: &mut Output) ->
             let _stored: FetchView = api::call(&data_dir, &request(None), output)?;
             let (empty, temp) = with_temp_name(parent, |name| create_new(name, 0o600)).map_err(failed)?;
             set_mode(&empty, 0o644).map_err(failed)?;
-            let (client, request) = (ApiClient::connect(&data_dir)?, request(Some(&temp)));
+            let client = ApiClient::connect(&data_dir)?;
+            let request = request(Some(&temp));
             let written: FetchView = decode(api::call_with(client, &request, vec![empty], output)?)?;
             persist(temp, &file).map_err(failed)?;
             FetchView { path: file, ..written }

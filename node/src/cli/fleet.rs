@@ -111,7 +111,8 @@ fn render_counts(view: &FleetView, painter: Painter) -> String {
     let mut table = Table::new(&["PRODUCT", "CHANNEL", "RUNS", "STATE", "MACHINES"]);
     for channel in &view.channels {
         for row in &channel.counts {
-            let (product, name) = (Cell::new(channel.product.as_str()), Cell::new(channel.channel.as_str()));
+            let product = Cell::new(channel.product.as_str());
+            let name = Cell::new(channel.channel.as_str());
             let version = Cell::new(row.version.as_ref().map(ToString::to_string).unwrap_or_default());
             let state = state_cell(row.state, row.gate);
             table.row(vec![product, name, version, state, Cell::number(row.nodes.to_string())]);

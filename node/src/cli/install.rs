@@ -158,7 +158,9 @@ fn render_verify(view: &VerifyView) -> String {
     let mut text = String::new();
     for install in &view.installs {
         let found = if is_intact(install) { "every file is" } else { "not every file is" };
-        let (product, version, directory) = (&view.product, &install.version, install.directory.display());
+        let product = &view.product;
+        let version = &install.version;
+        let directory = install.directory.display();
         let _ = writeln!(text, "{product} {version} in {directory}: {found} as it was published");
         for (what, files) in [
             ("to be repaired", &install.damage),

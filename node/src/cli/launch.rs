@@ -108,7 +108,8 @@ pub(crate) fn run(args: &LaunchArgs, global: &GlobalArgs, output: &mut Output) -
     let _ = atomic::make_dirs(&root);
     remove_temp_files(&root);
     block_on(async {
-        let (directory, record_path) = (InstallDir::new(&root), root.join(RECORD_NAME));
+        let directory = InstallDir::new(&root);
+        let record_path = root.join(RECORD_NAME);
         let record = LaunchRecord::read(&record_path);
         let signals = listen_for_stop()?;
         let reload = signals::ReloadSignal::listen().map_err(|error| cannot_listen(&error))?;
@@ -327,28 +328,31 @@ impl Launcher<'_> {
         let is_probed = self.probe_dir.is_some();
         let mut ticks = interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut is_ready, mut age, mut silence) = (!is_probed, Duration::ZERO, Duration::ZERO);
+        let mut is_ready = !is_probed;
+        let mut age = Duration::ZERO;
+        let mut silence = Duration::ZERO;
         let mut probe = Box::pin(wait_for_response(self.probe_dir.clone(), TICK));
         loop {
             let mut is_healthy = !is_probed;
             tokio::select! {
-                status = child.wait() => return NodeExit::Exited(status),
-                () = &mut probe => {
-                    (is_healthy, silence) = (true, Duration::ZERO);
-                    if !std::mem::replace(&mut is_ready, true) {
-                        service::notify_ready();
-                    }
-                    probe = Box::pin(wait_for_response(self.probe_dir.clone(), PROBE_INTERVAL));
-                }
-                _ = ticks.tick() => {
-                    age += TICK;
-                    silence += TICK;
-                }
-                () = self.reload.recv() => process::request_reload(&child),
-                () = self.signals.recv() => {
-                    return NodeExit::Stopped { status: stop(&mut child, STOP_GRACE).await, is_ready };
-                }
-            }
+                            status = child.wait() => return NodeExit::Exited(status),
+                            () = &mut probe => {
+            is_healthy = true;
+            silence = Duration::ZERO;
+                                if !std::mem::replace(&mut is_ready, true) {
+                                    service::notify_ready();
+                                }
+                                probe = Box::pin(wait_for_response(self.probe_dir.clone(), PROBE_INTERVAL));
+                            }
+                            _ = ticks.tick() => {
+                                age += TICK;
+                                silence += TICK;
+                            }
+                            () = self.reload.recv() => process::request_reload(&child),
+                            () = self.signals.recv() => {
+                                return NodeExit::Stopped { status: stop(&mut child, STOP_GRACE).await, is_ready };
+                            }
+                        }
             if is_healthy && age >= settle_time && !*settled {
                 *settled = true;
                 self.record.start_succeeded();
@@ -380,7 +384,8 @@ mod tests {
     #[test]
     fn temporary_files_are_removed_and_the_nodes_links_are_kept() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
-        let (file, link) = (scratch.path().join(".updraft-tmp-1-1"), scratch.path().join(".updraft-tmp-2-1"));
+        let file = scratch.path().join(".updraft-tmp-1-1");
+        let link = scratch.path().join(".updraft-tmp-2-1");
         fs::write(&file, b"{").expect("writable");
         fs::write(scratch.path().join(RECORD_NAME), b"{}").expect("writable");
         updraft_platform::file::symlink("releases/1", &link).expect("writable");

@@ -145,8 +145,9 @@ pub(crate) fn revoke(
         *key = absolute(key)?;
         files.extend(open_key(key)?);
     }
-    let (keeps_machines, is_undo, is_preview) =
-        (request.keep_machines, request.undo, request.unconfirmed && !request.yes);
+    let keeps_machines = request.keep_machines;
+    let is_undo = request.undo;
+    let is_preview = request.unconfirmed && !request.yes;
     let view: RevokeView = api::call_or_start(&global.data_dir()?, ApiRequest::Revoke(request), files, output)?.view;
     if output.is_json() {
         output.json(&view)?;

@@ -87,7 +87,8 @@ struct NodeSource(PathBuf);
 
 impl MirrorSource for NodeSource {
     fn open<'a>(&'a self, path: &'a str) -> BoxFuture<'a, io::Result<Option<ByteStream>>> {
-        let (data_dir, path) = (self.0.clone(), path.to_owned());
+        let data_dir = self.0.clone();
+        let path = path.to_owned();
         Box::pin(async move {
             let opened = blocking(move || ApiClient::connect(&data_dir)?.read_file(&path)).await;
             Ok(opened.map_err(io::Error::other)?.map(content))
@@ -243,8 +244,8 @@ impl MirrorUpdater {
     async fn copy(&self, output: &mut Output) -> Result<MirrorReport, CommandError> {
         let progress = Arc::<mirror::MirrorProgress>::default();
         let mut copying = Box::pin(mirror::copy(&self.node, &*self.target, &self.filter, &progress));
-        let (mut display, mut ticks) =
-            (ProgressDisplay::new(output.can_redraw()), tokio::time::interval(PROGRESS_INTERVAL));
+        let mut display = ProgressDisplay::new(output.can_redraw());
+        let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
         let copied = loop {
             tokio::select! {
                 copied = &mut copying => break copied,

@@ -122,17 +122,21 @@ impl Output {
     pub(crate) fn standard(json: bool, color: ColorChoice) -> Self {
         let no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         let dumb = std::env::var_os("TERM").is_some_and(|value| value == "dumb") || !terminal::has_colors();
-        let (out, err) = (io::stdout().is_terminal(), io::stderr().is_terminal());
-        let (stdout, stderr) = (Box::new(io::stdout()), Box::new(io::stderr()));
+        let out = io::stdout().is_terminal();
+        let err = io::stderr().is_terminal();
+        let stdout = Box::new(io::stdout());
+        let stderr = Box::new(io::stderr());
         let painter = Painter::new(has_colors(color, out, no_color, dumb));
         let error_painter = Painter::new(has_colors(color, err, no_color, dumb));
-        let (live, prompts) = (err && !dumb, err && io::stdin().is_terminal());
+        let live = err && !dumb;
+        let prompts = err && io::stdin().is_terminal();
         Self { stdout, stderr, json, painter, error_painter, live, prompts }
     }
 
     /// Switches to background writers, so that a slow or closed reader neither blocks nor fails the command.
     pub(crate) fn make_non_blocking(&mut self, stdout: BackgroundWriter, stderr: BackgroundWriter) {
-        (self.stdout, self.stderr) = (Box::new(stdout), Box::new(stderr));
+        self.stdout = Box::new(stdout);
+        self.stderr = Box::new(stderr);
     }
 
     pub(crate) fn is_json(&self) -> bool {
@@ -279,7 +283,8 @@ pub(crate) mod capture {
 
     /// An output without colours and terminal, its stdout and its stderr.
     pub(crate) fn output(json: bool) -> (Output, Captured, Captured) {
-        let (out, err) = (Captured::default(), Captured::default());
+        let out = Captured::default();
+        let err = Captured::default();
         let plain = Painter::new(false);
         let output = Output {
             stdout: Box::new(out.clone()),

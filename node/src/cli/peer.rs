@@ -113,14 +113,17 @@ pub(crate) fn run(args: PeerArgs, global: &GlobalArgs, output: &mut Output) -> R
             output.note(format_args!("  it trusts the repository with fingerprint {fingerprint}"));
         }
         for subscription in subscriptions {
-            let (product, channel) = (subscription.product, subscription.channel);
+            let product = subscription.product;
+            let channel = subscription.channel;
             match subscription.directory {
                 Some(directory) => {
                     output.note(format_args!("  installs {product}:{channel} in {}", directory.display()));
                 }
                 None => output.note(format_args!("  mirrors {product}:{channel}")),
             }
-            if let Some(http) = node.http.filter(|_| subscription.serve) {
+            if subscription.serve
+                && let Some(http) = node.http
+            {
                 output.note(format_args!("  serves it at http://{http}/sites/{product}:{channel}/"));
             }
         }

@@ -61,7 +61,9 @@ impl PublishArgs {
         if request.min_from.as_ref().is_some_and(|from| *from >= request.version) {
             return Err(CommandError::usage(format!("--min-from must be lower than the version {}", request.version)));
         }
-        if let Some(canonical) = canonical_name(&request.platform).filter(|_| !request.yes) {
+        if !request.yes
+            && let Some(canonical) = canonical_name(&request.platform)
+        {
             let platform = &request.platform;
             return Err(CommandError::usage(format!(
                 "machines know the platform {platform} as {canonical}; say --platform {canonical}"
@@ -99,7 +101,8 @@ fn source_date_epoch(text: Option<&str>) -> Result<Option<i64>, CommandError> {
 
 pub(crate) fn run(mut args: PublishArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let bundle = args.bundle.build(&mut args.request, output)?;
-    let (data_dir, wait) = (global.data_dir()?, args.wait.map(|timeout_s| WaitArgs::after(&args.request, timeout_s)));
+    let data_dir = global.data_dir()?;
+    let wait = args.wait.map(|timeout_s| WaitArgs::after(&args.request, timeout_s));
     let (request, mut seed) = args.request()?;
     // A ticket that may not watch fails before anything is published.
     let global = GlobalArgs { seed: if wait.is_some() { seed.remote_seed()? } else { None }, ..global.clone() };

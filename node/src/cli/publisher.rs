@@ -54,7 +54,8 @@ impl SeedFlags {
         if let Some(key) = key_path(&mut request) {
             *key = absolute(key)?;
         }
-        let (connection, has_signers) = (ApiClient::connect(data_dir).map(drop), !self.signer.signers.is_empty());
+        let connection = ApiClient::connect(data_dir).map(drop);
+        let has_signers = !self.signer.signers.is_empty();
         // A node's user must get neither a program to run, nor the credentials in this command's environment.
         if has_signers && (connection.is_ok() || access::other_owner(data_dir).is_some()) {
             let text =

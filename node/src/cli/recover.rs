@@ -36,7 +36,8 @@ fn parse_past(text: &str) -> Result<UtcTime, &'static str> {
 
 pub(crate) fn run(args: RecoverArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let data_dir = global.data_dir()?;
-    let (repository, keys) = (inspect::repository(&data_dir)?, KeyStore::new(&data_dir));
+    let repository = inspect::repository(&data_dir)?;
+    let keys = KeyStore::new(&data_dir);
     let trusted = &repository.view.trusted;
     if inspect::role(&data_dir) != NodeRole::Seed {
         return Err(OpenError::NotASeed(data_dir).into());

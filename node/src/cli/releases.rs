@@ -30,9 +30,12 @@ fn render(view: &ReleasesView, painter: Painter) -> String {
     let mut table = Table::new(&["PRODUCT", "VERSION", "PLATFORM", "CHANNELS", "SIZE", "ROLLOUT", "LOCAL", "SENT"]);
     for row in &view.releases {
         let channels: Vec<_> = row.channels.iter().map(ToString::to_string).collect();
-        let (product, platform) = (Cell::new(row.product.as_str()), Cell::new(row.platform.as_str()));
-        let (version, channels) = (Cell::new(&row.version), Cell::new(channels.join(",")));
-        let (size, rollout) = (Cell::number(bytes(row.size_bytes)), Cell::number(rollout(row)));
+        let product = Cell::new(row.product.as_str());
+        let platform = Cell::new(row.platform.as_str());
+        let version = Cell::new(&row.version);
+        let channels = Cell::new(channels.join(","));
+        let size = Cell::number(bytes(row.size_bytes));
+        let rollout = Cell::number(rollout(row));
         table.row(vec![product, version, platform, channels, size, rollout, local(row), copies_sent(row)]);
     }
     table.render(painter)

@@ -123,7 +123,8 @@ pub(super) fn cannot_listen(error: &io::Error) -> CommandError {
 /// Fetches one artifact into its output file, then creates `done_file` to signal completion. The node keeps running.
 async fn fetch(node: &RunningNode, spec: &FetchSpec, done_file: Option<&Path>) -> Result<PathBuf, CommandError> {
     loop {
-        let (product, version) = (spec.release.product.clone(), spec.release.version.clone());
+        let product = spec.release.product.clone();
+        let version = spec.release.version.clone();
         let request = ApiRequest::Fetch { product, version, platform: None, output: Some(spec.output.clone()) };
         match node.request::<FetchView>(request).await {
             Ok(view) => {

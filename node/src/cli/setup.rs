@@ -97,7 +97,8 @@ pub(crate) fn run(command: SetupCommand, global: &GlobalArgs, output: &mut Outpu
             let unit = "updraft-seed.service";
             let mut created = None;
             let flags = ConfigLayer { role: Some(NodeRole::Seed), ..global.settings(args.node)? };
-            let (flags, key) = (args.take_over.settings(flags), args.take_over.key()?);
+            let flags = args.take_over.settings(flags);
+            let key = args.take_over.key()?;
             let (mut config, mut text) = check(flags.clone(), unit, has_run, output)?;
             let data_dir = &config.config.data_dir;
             let key = key.filter(|key| !access::as_owner(data_dir, || is_saved_key(data_dir, key)));
@@ -205,7 +206,8 @@ fn load(flags: ConfigLayer, has_run: bool) -> Result<EffectiveConfig, CommandErr
 /// only the configuration file names: that user owns the file, and must not choose which directories root gives away.
 /// An existing directory keeps its owner. Returns whether a directory was created.
 fn prepare_directories(config: &EffectiveConfig) -> Result<bool, CommandError> {
-    let (data_dir, mut has_created) = (&config.config.data_dir, false);
+    let data_dir = &config.config.data_dir;
+    let mut has_created = false;
     let is_named = |key: &str| config.values.iter().any(|row| row.key == key && row.source == SettingSource::Flag);
     let own = config.config.subscriptions.iter().filter_map(|one| one.directory.as_deref());
     let own = own.map(|directory| (directory, is_named("subscriptions")));
@@ -255,7 +257,8 @@ fn start_service(config: &EffectiveConfig, text: &str, unit: &str, has_changed: 
 /// Whether the configuration file has this `text`, and was not edited after the node started. The node creates its
 /// control socket at the start.
 fn is_loaded(data_dir: &Path, text: &str) -> bool {
-    let (file, modified) = (data_dir.join(CONFIG_NAME), |path: &Path| path.metadata().ok()?.modified().ok());
+    let file = data_dir.join(CONFIG_NAME);
+    let modified = |path: &Path| path.metadata().ok()?.modified().ok();
     let is_older =
         modified(&file).zip(modified(&local::socket_path(data_dir))).is_some_and(|(file, start)| file <= start);
     is_older && std::fs::read_to_string(&file).is_ok_and(|old| old == text)
@@ -322,7 +325,8 @@ fn new_subscriptions(flags: &NodeConfig, file: &NodeConfig) -> Option<SettingVie
 
 /// Removes the lines that set `labels` from a configuration file. TOML has three notations for a table.
 fn without_labels(text: &str) -> String {
-    let (file, mut spans) = (DeTable::parse(text).ok(), Vec::new());
+    let file = DeTable::parse(text).ok();
+    let mut spans = Vec::new();
     if let Some((key, labels)) = file.as_ref().and_then(|file| file.get_ref().get_key_value("labels")) {
         let values = labels.get_ref().as_table().into_iter().flatten().map(|(_, value)| value.span());
         spans.extend([key.span(), labels.span()].into_iter().chain(values));

@@ -146,7 +146,8 @@ fn reachable(view: &ReachabilityView, painter: Painter) -> Option<String> {
         Reachability::Open => Some("from other networks".to_owned()),
         Reachability::Introduced => {
             let at = view.outer_address.as_ref().map(|address| format!(" at {}", printable(address)));
-            let (connected, failed) = (view.introductions_connected, view.introductions_failed);
+            let connected = view.introductions_connected;
+            let failed = view.introductions_failed;
             let at = at.unwrap_or_default();
             Some(format!("by hole punching{at}: {connected} connected, {failed} failed"))
         }
@@ -245,11 +246,14 @@ fn artifacts(rows: &[ArtifactView], budget: Option<u32>, painter: Painter) -> St
 /// Formats how many copies of an artifact were uploaded, such as `1.05 of 1.20: 1.00 first, 0.05 again; 3.00 over
 /// HTTP`. `budget` is the egress budget, in percent of one copy.
 fn sent(row: &ArtifactView, budget: Option<u32>) -> String {
-    let (mut parts, times) = (Vec::new(), |bytes: u64| format_copies(bytes, row.size_bytes));
+    let mut parts = Vec::new();
+    let times = |bytes: u64| format_copies(bytes, row.size_bytes);
     if row.bytes_sent > 0 {
         let budget = budget.map(|percent| format!(" of {}", format_copies(percent.into(), 100))).unwrap_or_default();
         let again = row.bytes_sent.saturating_sub(row.bytes_sent_first);
-        let (all, first, again) = (times(row.bytes_sent), times(row.bytes_sent_first), times(again));
+        let all = times(row.bytes_sent);
+        let first = times(row.bytes_sent_first);
+        let again = times(again);
         parts.push(format!("{all}{budget}: {first} first, {again} again"));
     }
     if row.bytes_sent_http > 0 {
@@ -295,7 +299,8 @@ fn subscriptions(rows: &[SubscriptionView], painter: Painter) -> String {
 fn download_progress(row: &SubscriptionView) -> String {
     let progress = row.progress.filter(|progress| progress.bytes_done < progress.bytes_total);
     progress.map_or_else(String::new, |progress| {
-        let (done, total) = (progress.bytes_done, progress.bytes_total);
+        let done = progress.bytes_done;
+        let total = progress.bytes_total;
         format!("{} % of {}, {}", percent(done, total), bytes(total), rate(progress.rate_bytes_per_second))
     })
 }

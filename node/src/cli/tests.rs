@@ -111,7 +111,8 @@ fn channel_arguments_become_the_matching_request() {
         request
     };
     let request = |channel: &str, change, dry_run| {
-        let (product, channel) = ("editor".parse().expect("a name"), channel.parse().expect("a name"));
+        let product = "editor".parse().expect("a name");
+        let channel = channel.parse().expect("a name");
         ApiRequest::ChangeChannel(Box::new(ChannelRequest { product, channel, change, dry_run }))
     };
     let version = semver::Version::new(1, 1, 0);
@@ -180,7 +181,8 @@ fn membership_arguments_become_the_matching_request() {
         against_node(line, vec![ResponseLine::Error(error)]).1
     };
     let label = |text: &str| text.parse().expect("a name");
-    let (editor, year) = (vec!["editor".parse().expect("a name")], NonZeroU32::new(31_536_000));
+    let editor = vec!["editor".parse().expect("a name")];
+    let year = NonZeroU32::new(31_536_000);
     let ticket = TicketRequest {
         name: Some(label("acme")),
         products: vec!["editor".parse().expect("a name")],

@@ -87,7 +87,8 @@ mod tests {
 
     #[test]
     fn the_sender_of_a_corrupt_leaf_is_known_once_the_piece_is_verified() {
-        let (manifest, mut corrupt) = (manifest(), CorruptPieces::default());
+        let manifest = manifest();
+        let mut corrupt = CorruptPieces::default();
         let piece = manifest.index(3).expect("a piece");
         assert_eq!(arrives(&mut corrupt, piece, &[(1, true), (2, false), (3, true)]), []);
         assert_eq!(arrives(&mut corrupt, piece, &[(1, true), (1, true), (1, true)]), [peer(2)]);
@@ -96,7 +97,8 @@ mod tests {
 
     #[test]
     fn the_only_sender_of_a_corrupt_piece_is_known_at_once() {
-        let (manifest, mut corrupt) = (manifest(), CorruptPieces::default());
+        let manifest = manifest();
+        let mut corrupt = CorruptPieces::default();
         let piece = manifest.index(3).expect("a piece");
         assert_eq!(arrives(&mut corrupt, piece, &[(2, true), (2, false)]), [peer(2)]);
         assert!(corrupt.0.is_empty());
@@ -104,7 +106,8 @@ mod tests {
 
     #[test]
     fn a_piece_that_was_corrupt_several_times_reveals_all_culprits() {
-        let (manifest, mut corrupt) = (manifest(), CorruptPieces::default());
+        let manifest = manifest();
+        let mut corrupt = CorruptPieces::default();
         let piece = manifest.index(0).expect("a piece");
         assert_eq!(arrives(&mut corrupt, piece, &[(1, true), (2, false)]), []);
         assert_eq!(arrives(&mut corrupt, piece, &[(3, false), (1, true)]), []);
@@ -113,7 +116,8 @@ mod tests {
 
     #[test]
     fn bytes_of_unknown_origin_accuse_nobody() {
-        let (manifest, mut corrupt) = (manifest(), CorruptPieces::default());
+        let manifest = manifest();
+        let mut corrupt = CorruptPieces::default();
         let piece = manifest.index(0).expect("a piece");
         assert_eq!(arrives(&mut corrupt, piece, &[(0, false), (0, true)]), []);
         assert_eq!(arrives(&mut corrupt, piece, &[(0, false), (1, true)]), []);
@@ -122,7 +126,8 @@ mod tests {
 
     #[test]
     fn only_a_few_corrupt_pieces_are_kept() {
-        let (manifest, mut corrupt) = (manifest(), CorruptPieces::default());
+        let manifest = manifest();
+        let mut corrupt = CorruptPieces::default();
         for piece in manifest.indices().take(MAX_CORRUPT_PIECES + 9) {
             assert_eq!(arrives(&mut corrupt, piece, &[(1, true), (2, false)]), []);
         }
@@ -132,20 +137,22 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn honest_peers_are_never_accused_and_misbehaving_ones_eventually_are(
-            attempts in prop::collection::vec(prop::collection::vec((1_u8..7, any::<bool>()), 4), 0..8)
-        ) {
-            static PIECE: LazyLock<PieceIndex> = LazyLock::new(|| manifest().index(0).expect("a piece"));
-            let (piece, mut corrupt) = (*PIECE, CorruptPieces::default());
-            let (mut accused, mut guilty) = (BTreeSet::new(), BTreeSet::new());
-            for attempt in attempts.into_iter().chain([vec![(9, true); 4]]) {
-                guilty.extend(attempt.iter().filter(|(_, is_right)| !is_right).map(|(n, _)| peer(*n)));
-                accused.extend(arrives(&mut corrupt, piece, &attempt));
-                prop_assert!(accused.is_subset(&guilty));
+            #[test]
+            fn honest_peers_are_never_accused_and_misbehaving_ones_eventually_are(
+                attempts in prop::collection::vec(prop::collection::vec((1_u8..7, any::<bool>()), 4), 0..8)
+            ) {
+                static PIECE: LazyLock<PieceIndex> = LazyLock::new(|| manifest().index(0).expect("a piece"));
+    let piece = *PIECE;
+    let mut corrupt = CorruptPieces::default();
+    let mut accused = BTreeSet::new();
+    let mut guilty = BTreeSet::new();
+                for attempt in attempts.into_iter().chain([vec![(9, true); 4]]) {
+                    guilty.extend(attempt.iter().filter(|(_, is_right)| !is_right).map(|(n, _)| peer(*n)));
+                    accused.extend(arrives(&mut corrupt, piece, &attempt));
+                    prop_assert!(accused.is_subset(&guilty));
+                }
+                // A verified piece settles all earlier attempts, so no culprit is left.
+                prop_assert_eq!(accused, guilty);
             }
-            // A verified piece settles all earlier attempts, so no culprit is left.
-            prop_assert_eq!(accused, guilty);
         }
-    }
 }

@@ -98,7 +98,8 @@ impl Store {
         load::remove_leftovers(data_dir);
         let LoadedArtifacts { artifacts, damaged, warnings } = load::artifacts(&data_dir.join("artifacts"), &shared)?;
         let artifacts = Mutex::new(artifacts);
-        let (root, changes) = (data_dir.to_owned(), Mutex::new(()));
+        let root = data_dir.to_owned();
+        let changes = Mutex::new(());
         Ok(Self { inner: Arc::new(StoreInner { root, shared, targets, artifacts, changes, damaged, warnings }) })
     }
 

@@ -48,7 +48,8 @@ pub(super) fn artifacts(directory: &Path, shared: &Arc<StoreResources>) -> Resul
     let mut loaded = LoadedArtifacts::default();
     for entry in fs::read_dir(directory).map_err(&failed)? {
         let entry = entry.map_err(&failed)?;
-        let (name, path) = (entry.file_name(), entry.path());
+        let name = entry.file_name();
+        let path = entry.path();
         match name.to_string_lossy().parse::<Digest>() {
             Ok(artifact) => loaded.load(path, &artifact, shared),
             Err(_) if atomic::is_temp_name(&name) => loaded.remove(&path),
@@ -62,7 +63,8 @@ impl LoadedArtifacts {
     fn remove(&mut self, path: &Path) {
         let removed = if path.is_dir() { atomic::remove_tree(path) } else { fs::remove_file(path) };
         if let Err(error) = removed {
-            let (path, reason) = (path.display(), access::explain(path, &error));
+            let reason = access::explain(path, &error);
+            let path = path.display();
             self.warnings.push(format!("'{path}' takes space until somebody removes it: {reason}"));
         }
     }
@@ -100,7 +102,8 @@ impl LoadedArtifacts {
     /// Adds an artifact whose manifest is valid. If its `have` file or data file does not match the manifest, all its
     /// pieces count as missing.
     fn add(&mut self, manifest: Manifest, directory: PathBuf, have: Option<HaveFile>, shared: &Arc<StoreResources>) {
-        let (count, length) = (manifest.piece_count(), manifest.length());
+        let count = manifest.piece_count();
+        let length = manifest.length();
         let found = fs::metadata(directory.join("data")).map_or(0, |data| data.len());
         let have = have.map(|have| have.pieces).filter(|pieces| pieces.count() == count && found == length);
         let recoverable = have.is_none();

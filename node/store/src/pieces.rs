@@ -77,7 +77,9 @@ pub(super) struct PieceTracker {
 impl PieceTracker {
     /// Creates a tracker in which the pieces in `have` are already verified.
     pub(super) fn new(have: Bitmap) -> Self {
-        let (open, rejections, corrupt) = (HashMap::new(), HashMap::new(), CorruptPieces::default());
+        let open = HashMap::new();
+        let rejections = HashMap::new();
+        let corrupt = CorruptPieces::default();
         Self { have, open, max_open: MAX_OPEN_PIECES, rejections, corrupt }
     }
 
@@ -236,7 +238,8 @@ mod tests {
     #[test]
     fn reverting_keeps_the_claim_of_a_writer() {
         let (manifest, _) = manifest();
-        let (one, two) = (manifest.index(1).expect("a piece"), manifest.index(2).expect("a piece"));
+        let one = manifest.index(1).expect("a piece");
+        let two = manifest.index(2).expect("a piece");
         let mut saved = Bitmap::empty(manifest.piece_count());
         saved.set(9);
         let mut pieces = PieceTracker::new(Bitmap::full(manifest.piece_count()));

@@ -191,7 +191,8 @@ mod tests {
         assert!(!is_copy(), "nothing was signed here");
         metadata.record_signed(&set(1)).expect("noted");
         assert!(!is_copy());
-        let (name, backup) = (metadata.path().join(SIGNED), directory.path().join("backup"));
+        let name = metadata.path().join(SIGNED);
+        let backup = directory.path().join("backup");
         fs::copy(&name, &backup).expect("copied");
         // Time passes, and the seed signs again.
         std::thread::sleep(Duration::from_millis(20));

@@ -201,7 +201,10 @@ fn many_writers_in_any_order_make_it_whole() {
     let start = Barrier::new(8);
     let verified: usize = std::thread::scope(|scope| {
         let writer = |seed: u64| {
-            let (artifact, bytes, manifest, start) = (&artifact, &bytes, &manifest, &start);
+            let artifact = &artifact;
+            let bytes = &bytes;
+            let manifest = &manifest;
+            let start = &start;
             scope.spawn(move || {
                 let mut all = blocks(manifest, if seed.is_multiple_of(2) { LEAF_BYTES } else { 2 * LEAF_BYTES });
                 all.extend_from_within(..);
@@ -235,7 +238,8 @@ fn misbehaving_writers_never_cause_a_false_have() {
     let all = blocks(&manifest, LEAF_BYTES);
     std::thread::scope(|scope| {
         for number in 0..8usize {
-            let (artifact, all) = (&artifact, &all);
+            let artifact = &artifact;
+            let all = &all;
             let source = if number < 3 { &poison } else { &bytes };
             scope.spawn(move || {
                 for at in 0..all.len() {
@@ -293,7 +297,8 @@ fn blocks_past_8_gib_land_where_they_belong() {
     let manifest = mostly_zero(length, &tail);
     let store = open(&directory);
     // Not begun in the usual way, because that takes so much of the disk.
-    let (staged, nothing) = (store.staging().expect("made"), Bitmap::empty(manifest.piece_count()));
+    let staged = store.staging().expect("made");
+    let nothing = Bitmap::empty(manifest.piece_count());
     fs::File::create(staged.path().join("data")).and_then(|data| data.set_len(length)).expect("a sparse file");
     let artifact = store.persist(staged, &manifest, nothing).expect("begun");
     let last = manifest.piece_count() - 1;
@@ -360,7 +365,8 @@ fn blocks_that_an_artifact_does_not_have_are_refused() {
     let manifest = manifest_of(&bytes);
     let store = open(&directory);
     let artifact = store.begin(&manifest).expect("begun");
-    let (leaf, length) = (u64::from(LEAF_BYTES), bytes.len() as u64);
+    let leaf = u64::from(LEAF_BYTES);
+    let length = bytes.len() as u64;
     let last = length - length % leaf;
     for (offset, wrong, given) in [
         (0, LEAF_BYTES, 100),
@@ -400,7 +406,8 @@ fn beginning_twice_is_one_artifact() {
     let directory = temp();
     let store = open(&directory);
     let manifest = manifest_of(&noise(MIB, 40));
-    let (first, second) = (store.begin(&manifest).expect("begun"), store.begin(&manifest).expect("begun"));
+    let first = store.begin(&manifest).expect("begun");
+    let second = store.begin(&manifest).expect("begun");
     assert!(Arc::ptr_eq(&first, &second));
 }
 

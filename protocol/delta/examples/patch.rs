@@ -39,13 +39,15 @@ fn main() -> Result<(), Box<dyn Error>> {
 }
 
 fn create(old: &Path, new: &Path, patch: &Path) -> Result<(), Box<dyn Error>> {
-    let (old, new) = (Directory::read(old)?, Directory::read(new)?);
+    let old = Directory::read(old)?;
+    let new = Directory::read(new)?;
     Ok(fs::write(patch, old.with_tree(|old| new.with_tree(|new| smaller_patch(old, new)))?)?)
 }
 
 /// Makes a plain patch, and one that sees through compressed files if that could save a fifth. Returns the smaller one.
 fn smaller_patch(old: SourceTree<'_>, new: SourceTree<'_>) -> Result<Vec<u8>, Box<dyn Error>> {
-    let (diff, limits) = (TreeDiff::new(old, new)?, CreateLimits::with_threads(THREADS));
+    let diff = TreeDiff::new(old, new)?;
+    let limits = CreateLimits::with_threads(THREADS);
     let plain = diff.create(limits)?;
     let recompressing = diff.create_recompressing(limits, &temporary_space()?, plain.len() as u64 / 5)?;
     Ok(recompressing.bytes.filter(|patch| patch.len() < plain.len()).unwrap_or(plain))
@@ -68,8 +70,10 @@ fn measure(pairs: &[PathBuf]) -> Result<(), Box<dyn Error>> {
     println!("| new | MB | patch, KB | create | apply | MB/s |");
     println!("|---|---|---|---|---|---|");
     for (index, pair) in pairs.chunks_exact(2).enumerate() {
-        let (old, new) = (pair[0].as_os_str(), pair[1].as_os_str());
-        let (patch, result) = (work.join(format!("{index}.patch")), work.join(index.to_string()));
+        let old = pair[0].as_os_str();
+        let new = pair[1].as_os_str();
+        let patch = work.join(format!("{index}.patch"));
+        let result = work.join(index.to_string());
         let created = run(&["create".as_ref(), old, new, patch.as_os_str()])?;
         let applied = run(&["apply".as_ref(), old, patch.as_os_str(), result.as_os_str()])?;
         let seconds: f64 = applied.split(' ').next().unwrap_or_default().parse()?;

@@ -39,13 +39,15 @@ impl AddressMap {
     pub(crate) fn new(copies: &[CopyOp], old: &ImageMap, new: &ImageMap) -> Self {
         let mut moved = Vec::with_capacity(copies.len());
         let max_ranges = copies.len() + MAX_CUTS;
-        let (mut old_hint, mut new_hint) = (0, 0);
+        let mut old_hint = 0;
+        let mut new_hint = 0;
         let mut position = 0;
         for copy in copies {
             let mut done = 0;
             // Cut the copy where a region ends.
             while done < copy.length && moved.len() < max_ranges {
-                let (from, to) = (copy.from + done, position + done);
+                let from = copy.from + done;
+                let to = position + done;
                 let old_region = old.region_at(from, &mut old_hint);
                 let new_region = new.region_at(to, &mut new_hint);
                 let length = (copy.length - done).min(old_region.end() - from).min(new_region.end() - to);
@@ -67,7 +69,8 @@ impl AddressMap {
     }
 
     fn index(intervals: Vec<MovedRange>) -> Self {
-        let (first, last) = (intervals.first().map_or(0, |i| i.start), intervals.last().map_or(0, |i| i.end));
+        let first = intervals.first().map_or(0, |i| i.start);
+        let last = intervals.last().map_or(0, |i| i.end);
         let mut slot_bits = 9;
         while last.saturating_sub(first) >> slot_bits >= MAX_SLOTS {
             slot_bits += 1;

@@ -101,28 +101,33 @@ impl<'a, 'b, C: PatchCoder> BodyCoder<'a, 'b, C> {
             bytes: bytes::CorrectionModel::new(),
             insert: insert::InsertModel::new(),
         };
-        let (buffers, inserted) = (ChunkBuffers::default(), Vec::new());
+        let buffers = ChunkBuffers::default();
+        let inserted = Vec::new();
         Self { coder, old, images, translator, models, lookback: [0; LOOKBACK], buffers, inserted }
     }
 
     /// Encodes or decodes the whole new image, following `copies`.
     pub(crate) fn code(&mut self, copies: &[CopyOp]) -> Result<(), DeltaError> {
         let (old_image, new_image) = self.images;
-        let (mut old_hint, mut new_hint) = (0, 0);
+        let mut old_hint = 0;
+        let mut new_hint = 0;
         let mut position = 0;
         for copy in copies {
             let mut done = 0;
             while done < copy.length {
-                let (from, to) = (copy.from + done, position + done);
+                let from = copy.from + done;
+                let to = position + done;
                 let old_region = old_image.region_at(from, &mut old_hint);
                 let new_region = new_image.region_at(to, &mut new_hint);
                 let limit = (copy.length - done).min(old_region.end() - from).min(new_region.end() - to);
-                let (start, new_start) = (old_region.address_of(from), new_region.address_of(to));
+                let start = old_region.address_of(from);
+                let new_start = new_region.address_of(to);
                 let is_loaded = old_region.address != 0 && new_region.address != 0;
                 self.translator.copied = CopiedRange { start, length: if is_loaded { limit } else { 0 }, new_start };
                 let end = done + limit;
                 while done < end {
-                    let (from, to) = (copy.from + done, position + done);
+                    let from = copy.from + done;
+                    let to = position + done;
                     done += self.code_windows(old_region, new_region, from, to, end - done)?;
                 }
             }
@@ -157,7 +162,8 @@ impl<'a, 'b, C: PatchCoder> BodyCoder<'a, 'b, C> {
 
         let limit = limit as usize;
         let site = FieldSite { address: new.address_of(to), parameters: &new.parameters };
-        let (mut start, mut rest) = (0, &references[..]);
+        let mut start = 0;
+        let mut rest = &references[..];
         // References that begin after the chunk were not searched for.
         while start < limit && start + WINDOW_BYTES <= CHUNK_BYTES {
             let mut shifts = [0; MAX_REFERENCES];
@@ -185,7 +191,8 @@ impl<'a, 'b, C: PatchCoder> BodyCoder<'a, 'b, C> {
             if matches!(old.kind, RegionKind::GoFunctions | RegionKind::Symbols) {
                 self.learn_numbers(references, start, bytes);
             }
-            (start, rest) = (end, others);
+            start = end;
+            rest = others;
         }
         self.write(&bytes[LOOKBACK..LOOKBACK + start])?;
         self.buffers = ChunkBuffers { near, references, bytes };

@@ -119,9 +119,11 @@ impl Lzma2Settings {
 
 /// Runs an encoder or a decoder to the end of its stream.
 fn run_lzma(lzma: &mut Lzma, input: &mut dyn Read, out: &mut dyn Write) -> io::Result<()> {
-    let (mut input, mut output) = (BufReader::new(input), Vec::with_capacity(64 << 10));
+    let mut input = BufReader::new(input);
+    let mut output = Vec::with_capacity(64 << 10);
     loop {
-        let (bytes, before) = (input.fill_buf()?, lzma.total_in());
+        let bytes = input.fill_buf()?;
+        let before = lzma.total_in();
         let status =
             lzma.process_vec(bytes, &mut output, if bytes.is_empty() { Action::Finish } else { Action::Run })?;
         input.consume((lzma.total_in() - before) as usize);
@@ -140,8 +142,10 @@ fn run_lzma(lzma: &mut Lzma, input: &mut dyn Read, out: &mut dyn Write) -> io::R
 /// does the inverse. Stops before other bytes, and returns the length of the entries (APPNOTE.TXT, 4.3.12).
 pub(crate) fn convert_zip_directory(input: &mut dyn Read, out: &mut dyn Write, is_inverse: bool) -> io::Result<u64> {
     const FIXED_BYTES: usize = 46;
-    let (mut input, mut entry) = (BufReader::new(input), Vec::new());
-    let (mut length, mut expected) = (0, 0u32);
+    let mut input = BufReader::new(input);
+    let mut entry = Vec::new();
+    let mut length = 0;
+    let mut expected = 0u32;
     loop {
         entry.clear();
         if input.by_ref().take(FIXED_BYTES as u64).read_to_end(&mut entry)? < FIXED_BYTES
@@ -150,7 +154,9 @@ pub(crate) fn convert_zip_directory(input: &mut dyn Read, out: &mut dyn Write, i
             return Ok(length);
         }
         let field = |at: usize, bytes: usize| little_endian(&entry[at..at + bytes]);
-        let (compressed, name, stored) = (field(20, 4), field(28, 2), field(42, 4));
+        let compressed = field(20, 4);
+        let name = field(28, 2);
+        let stored = field(42, 4);
         let variable_bytes = name + field(30, 2) + field(32, 2);
         let converted = if is_inverse { stored.wrapping_add(expected) } else { stored.wrapping_sub(expected) };
         expected = if is_inverse { converted } else { stored }.wrapping_add(compressed).wrapping_add(name);

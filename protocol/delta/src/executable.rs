@@ -103,7 +103,8 @@ fn programs(file: &[u8]) -> Vec<(u32, &[u8])> {
     }
     let program = |index: u32| {
         let header = 8 + 20 * index as usize;
-        let (start, length) = (number(header + 8), number(header + 12));
+        let start = number(header + 8);
+        let length = number(header + 12);
         Some((start, file.get(start as usize..)?.get(..length as usize)?))
     };
     (0..number(4)).filter_map(program).collect()

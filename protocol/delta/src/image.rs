@@ -33,7 +33,8 @@ fn code(
     header: &ImageHeader,
     mut layout: ImageLayout,
 ) -> Result<(), DeltaError> {
-    let (old_length, new_length) = (header.old_length as u32, header.new_length as u32);
+    let old_length = header.old_length as u32;
+    let new_length = header.new_length as u32;
     code_regions(coder, &mut layout.old_regions, &[])?;
     code_regions(coder, &mut layout.new_regions, &layout.old_regions)?;
     code_copies(coder, &mut layout.copies, old_length, new_length)?;
@@ -60,7 +61,8 @@ pub(crate) fn create(
     threads: usize,
     patch: &mut Vec<u8>,
 ) -> Result<(), DeltaError> {
-    let (old_regions, new_regions) = (executable::regions(old.files), executable::regions(new.files));
+    let old_regions = executable::regions(old.files);
+    let new_regions = executable::regions(new.files);
     let layout = ImageLayout { old_regions, new_regions, copies: vec![] };
     create_with_regions(layout, old.bytes, new.bytes, shift, threads, patch)
 }
@@ -74,7 +76,8 @@ pub(crate) fn create_with_regions(
     threads: usize,
     patch: &mut Vec<u8>,
 ) -> Result<(), DeltaError> {
-    let (old_length, new_length) = (old.len() as u64, new.len() as u64);
+    let old_length = old.len() as u64;
+    let new_length = new.len() as u64;
     let old_image = ImageMap::new(layout.old_regions.clone(), old_length as u32);
     let new_image = ImageMap::new(layout.new_regions.clone(), new_length as u32);
     layout.copies = matching::find_copies((old, &old_image), (new, &new_image), shift, threads);

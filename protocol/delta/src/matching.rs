@@ -77,7 +77,8 @@ fn mask(bytes: &[u8], image: &ImageMap, mask: &ReferenceMask) -> Vec<u8> {
     let mut masked = bytes.to_vec();
     let mut source = Cursor::new(bytes);
     let mut reader = OldReader::new(&mut source, bytes.len() as u32, old::MEMORY_BYTES);
-    let (mut near, mut found) = (Vec::new(), Vec::new());
+    let mut near = Vec::new();
+    let mut found = Vec::new();
     for region in image.regions().iter().filter(|region| region.kind != RegionKind::Plain) {
         let mut position = region.position;
         while position < region.end() {
@@ -86,7 +87,8 @@ fn mask(bytes: &[u8], image: &ImageMap, mask: &ReferenceMask) -> Vec<u8> {
             found.clear();
             find(image, region, near, position, region.end() - position, &mut reader, &mut found);
             for reference in &found {
-                let (at, size) = (reference.offset(), reference.field.size());
+                let at = reference.offset();
+                let size = reference.field.size();
                 let old = if size == 8 { near.long(at) } else { near.word(at).into() };
                 let value = mask.value(reference.field, old, reference.target);
                 let start = position as usize + at;

@@ -28,7 +28,8 @@ impl BitModel {
     pub(crate) const NEW: Self = Self(1 << 15);
 
     fn update(&mut self, bit: bool) {
-        let (probability, seen) = (i32::from(self.0 >> 4), self.0 & 15);
+        let probability = i32::from(self.0 >> 4);
+        let seen = self.0 & 15;
         let target = if bit { 4095 } else { 0 };
         let step = ((target - probability) * LEARNING_RATE[usize::from(seen)] + 32768) >> 16;
         self.0 = ((probability + step).clamp(1, 4094) as u16) << 4 | (seen + 1).min(15);
@@ -105,7 +106,8 @@ const SQUASH: [u16; 4096] = {
     let mut table = [0; 4096];
     let mut at = 0;
     while at < 4096 {
-        let (left, right) = (LOGISTIC[at / 64] as u32, LOGISTIC[at / 64 + 1] as u32);
+        let left = LOGISTIC[at / 64] as u32;
+        let right = LOGISTIC[at / 64 + 1] as u32;
         table[at] = (left + (right - left) * (at as u32 % 64) / 64) as u16;
         at += 1;
     }
@@ -115,7 +117,8 @@ const SQUASH: [u16; 4096] = {
 /// Table that maps a probability in 1/4096 to its logit. The inverse of `SQUASH`.
 const STRETCH: [i16; 4096] = {
     let mut table = [0; 4096];
-    let (mut probability, mut evidence) = (0, 0);
+    let mut probability = 0;
+    let mut evidence = 0;
     while probability < 4096 {
         while evidence < 4095 && (SQUASH[evidence] as usize) < probability * 16 + 8 {
             evidence += 1;
@@ -200,7 +203,8 @@ impl ByteModel {
         let mut value = 1;
         for half in 0..2 {
             let [a, b] = contexts.map(|context| Self::slot(context, value));
-            let (first, second) = (&mut first[a].0, &mut second[b].0);
+            let first = &mut first[a].0;
+            let second = &mut second[b].0;
             let mut node = 1;
             for index in 0..4 {
                 let bit = byte >> (7 - half * 4 - index) & 1 == 1;

@@ -135,8 +135,10 @@ impl<'a> OldReader<'a> {
         let begin = i64::from(number) * i64::from(BLOCK_BYTES) - i64::from(Self::MARGIN_BYTES);
         let end = (begin + bytes.len() as i64).min(self.length.into());
         let skipped = (-begin).max(0);
-        let (begin, end) = (begin + skipped, end.max(begin + skipped));
-        let (before, after) = (skipped as usize, (skipped + end - begin) as usize);
+        let end = end.max(begin + skipped);
+        let begin = begin + skipped;
+        let before = skipped as usize;
+        let after = (skipped + end - begin) as usize;
         bytes[..before].fill(0);
         bytes[after..].fill(0);
         self.source.seek(SeekFrom::Start(begin as u64))?;

@@ -198,7 +198,8 @@ pub(crate) fn code_regions(
         return Err(DeltaError::Damaged("too many regions"));
     }
     list.resize(count, ImageRegion::default());
-    let (mut before, mut base_before) = (ImageRegion::default(), ImageRegion::default());
+    let mut before = ImageRegion::default();
+    let mut base_before = ImageRegion::default();
     let mut memory = 0u32;
     for (at, region) in list.iter_mut().enumerate() {
         let base = base.get(at);

@@ -53,7 +53,8 @@ impl<'a> TemporarySpace<'a> {
 
     /// Calls `run` with a spool whose space is free again afterwards. No other spool may grow meanwhile.
     pub(crate) fn with_scratch<T>(&self, run: impl FnOnce(&Spool<'_>) -> T) -> T {
-        let (file_length, used_bytes) = (self.file_length.get(), self.used_bytes.get());
+        let file_length = self.file_length.get();
+        let used_bytes = self.used_bytes.get();
         let result = run(&Spool::new(self));
         self.file_length.set(file_length);
         self.used_bytes.set(used_bytes);
@@ -63,7 +64,8 @@ impl<'a> TemporarySpace<'a> {
     /// Returns the position of `chunk` in the file.
     fn append(&self, chunk: &[u8]) -> io::Result<u64> {
         self.check_cancelled()?;
-        let (mut file, position) = (self.file.borrow_mut(), self.file_length.get());
+        let mut file = self.file.borrow_mut();
+        let position = self.file_length.get();
         file.seek(SeekFrom::Start(position))?;
         file.write_all(chunk)?;
         self.file_length.set(position + chunk.len() as u64);
@@ -128,7 +130,8 @@ impl Read for SpoolReader<'_> {
         self.spool.space.check_cancelled()?;
         let at = self.range.start.saturating_add(self.position);
         let left = self.range.end.min(self.spool.length()).saturating_sub(at);
-        let (chunk, offset) = ((at / CHUNK_BYTES as u64) as usize, (at % CHUNK_BYTES as u64) as usize);
+        let chunk = (at / CHUNK_BYTES as u64) as usize;
+        let offset = (at % CHUNK_BYTES as u64) as usize;
         let count = left.min(buffer.len().min(CHUNK_BYTES - offset) as u64) as usize;
         if let Some(start) = self.spool.chunks.borrow().get(chunk) {
             let mut file = self.spool.space.file.borrow_mut();

@@ -184,9 +184,11 @@ impl<'a> LzmaReader<'a> {
         let mut filled = 0;
         while filled < self.buffer.len() {
             let input = self.part.fill()?;
-            let (read, written) = (lzma.total_in(), lzma.total_out());
+            let read = lzma.total_in();
+            let written = lzma.total_out();
             lzma.process(input, &mut self.buffer[filled..], Action::Run)?;
-            let (read, written) = (lzma.total_in() - read, lzma.total_out() - written);
+            let read = lzma.total_in() - read;
+            let written = lzma.total_out() - written;
             self.part.used += read as usize;
             filled += written as usize;
             // The stream has ended, or the part has.

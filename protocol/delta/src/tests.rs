@@ -20,8 +20,10 @@ use crate::{DeltaError, is_fully_parsed};
 
 fn create(old: &[u8], new: &[u8]) -> Vec<u8> {
     let mut patch = Vec::new();
-    let (old_files, new_files) = ([(0, old)], [(0, new)]);
-    let (old, new) = (ImageContent { bytes: old, files: &old_files }, ImageContent { bytes: new, files: &new_files });
+    let old_files = [(0, old)];
+    let new_files = [(0, new)];
+    let old = ImageContent { bytes: old, files: &old_files };
+    let new = ImageContent { bytes: new, files: &new_files };
     image::create(old, new, 0, 1, &mut patch).expect("a patch");
     patch
 }
@@ -71,8 +73,10 @@ proptest! {
     fn a_damaged_program_is_still_patched(
         at in 0..3000usize, value: u8, header in 0..64usize, number: u8, machine in prop::sample::select(&Architecture::ALL[..])
     ) {
-        let (mut old, mut new) = (Program::new(machine, 30).file(), Program::new(machine, 31).file());
-        let (old_length, new_length) = (old.len(), new.len());
+let mut old = Program::new(machine, 30).file();
+let mut new = Program::new(machine, 31).file();
+let old_length = old.len();
+let new_length = new.len();
         old[at % old_length] ^= value;
         new[header] = number;
         new[at * 7 % new_length] ^= value;
@@ -109,7 +113,8 @@ fn go_programs_of_an_unknown_version_are_noticed() {
 #[test]
 fn what_only_moved_costs_nearly_nothing() {
     for machine in Architecture::ALL {
-        let (old, new) = (Program::new(machine, 1500), Program::new(machine, 1500).with_longer(3));
+        let old = Program::new(machine, 1500);
+        let new = Program::new(machine, 1500).with_longer(3);
         let patch = checked_patch(&old.file(), &new.file());
         assert!(patch.len() < 500, "{machine:?}: {} bytes", patch.len());
     }

@@ -94,7 +94,8 @@ pub(crate) struct AddressTranslator<'a> {
 
 impl<'a> AddressTranslator<'a> {
     pub(crate) fn new(map: &'a AddressMap) -> Self {
-        let (learned, nearby) = (ShiftCache::new(19), ShiftCache::new(14));
+        let learned = ShiftCache::new(19);
+        let nearby = ShiftCache::new(14);
         Self { map, copied: CopiedRange::default(), learned, nearby, numbers: [(0, 0); 32], next_number: 0 }
     }
 

@@ -256,7 +256,8 @@ fn write_images(
     write_table(&old_listing, &new_listing, limits, patch)?;
     write_varint(patch, images.len() as u64);
     for image in images {
-        let (old, new) = (JoinedReader::new(old, image.old).read_all()?, JoinedReader::new(new, image.new).read_all()?);
+        let old = JoinedReader::new(old, image.old).read_all()?;
+        let new = JoinedReader::new(new, image.new).read_all()?;
         let files = executable::changed_programs([old.files(), new.files()]);
         image::create(old.content(&files[0]), new.content(&files[1]), image.shift, limits.threads, patch)?;
     }
@@ -311,7 +312,8 @@ impl FileChanges {
         let by_hash: BTreeMap<[u8; 32], usize> = old_hashes.iter().rev().map(|(&index, &hash)| (hash, index)).collect();
         let by_path: BTreeMap<&str, usize> =
             old_hashes.keys().map(|&index| (old[index].path.as_str(), index)).collect();
-        let (mut sources, mut changed) = (Vec::new(), Vec::new());
+        let mut sources = Vec::new();
+        let mut changed = Vec::new();
         for (&index, hash) in new_hashes {
             let same_path = by_path.get(new[index].path.as_str());
             sources.push(match by_hash.get(hash) {

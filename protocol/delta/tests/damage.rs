@@ -76,7 +76,8 @@ fn is_accepted(old: &[u8], patch: &[u8], new: &[u8]) -> bool {
 fn damaged_patches_are_refused() {
     let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
     for machine in Architecture::ALL {
-        let (old, new) = (Program::new(machine, 20).file(), Program::new(machine, 21).with_longer(3).file());
+        let old = Program::new(machine, 20).file();
+        let new = Program::new(machine, 21).with_longer(3).file();
         let patch = create(&old, &new);
         with_memory(MAX_MEMORY, || {
             assert!(is_accepted(&old, &patch, &new));
@@ -140,7 +141,8 @@ fn the_largest_tables_fit_into_memory() {
         let start = noise(piece as u32 + 5) as usize % (random.len() - 16);
         random[start..start + 16].iter().copied()
     });
-    let (old, new) = (with_sections(random.clone(), SECTIONS), with_sections(pieces.collect(), SECTIONS));
+    let old = with_sections(random.clone(), SECTIONS);
+    let new = with_sections(pieces.collect(), SECTIONS);
     let patch = create(&old, &new);
     assert!(patch.len() > COPIES, "{} bytes are too few for so many copies", patch.len());
     assert!(with_memory(MAX_MEMORY, || is_accepted(&old, &patch, &new)));

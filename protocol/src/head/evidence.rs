@@ -102,7 +102,8 @@ impl Evidence {
     pub fn verify(&self, trusted: &TrustedMetadata) -> Result<EvidenceSummary, EvidenceError> {
         if self.role == RoleName::timestamp() {
             let read = |bytes| trusted.read_signed::<Timestamp>(TopRole::Timestamp, bytes);
-            let (one, other) = (read(&self.one)?, read(&self.other)?);
+            let one = read(&self.one)?;
+            let other = read(&self.other)?;
             return self.summarise(&one, &other, Timestamp::contradicts(&one, &other));
         }
         if self.role == RoleName::snapshot() {
@@ -111,7 +112,8 @@ impl Evidence {
                 let pair = trusted.read_pair(&head.timestamp, &head.snapshot).map_err(|_| EvidenceError::Head)?;
                 Ok::<_, EvidenceError>(pair.1)
             };
-            let (one, other) = (read(&self.one)?, read(&self.other)?);
+            let one = read(&self.one)?;
+            let other = read(&self.other)?;
             return self.summarise(&one, &other, contradict(&one, &other));
         }
         Err(EvidenceError::Unpublished(self.role.clone()))
@@ -174,7 +176,8 @@ impl std::fmt::Display for EvidenceSummary {
         if one == other {
             write!(f, "two different {role} files of version {one} are validly signed")
         } else {
-            let (older, newer) = (one.min(other), one.max(other));
+            let older = one.min(other);
+            let newer = one.max(other);
             write!(f, "{role} {newer} and {role} {older} are validly signed and do not share a history")
         }
     }
@@ -221,7 +224,8 @@ mod tests {
         repository.snapshot.expires = later().plus_days(1);
         let second = repository.files();
         for name in ["releases-editor", "targets", "channels"] {
-            let (one, other) = (&first.roles[&role(name)], &second.roles[&role(name)]);
+            let one = &first.roles[&role(name)];
+            let other = &second.roles[&role(name)];
             let unpublished = Err(EvidenceError::Unpublished(role(name)));
             assert_eq!(alleged(name, one, other).verify(&trusted), unpublished);
         }
@@ -229,7 +233,8 @@ mod tests {
         let alone = alleged("snapshot", &first.snapshot, &second.snapshot);
         assert!(matches!(alone.verify(&trusted), Err(EvidenceError::Malformed(_))));
         let head = |timestamp: &[u8], snapshot: &[u8]| {
-            let (timestamp, snapshot) = (timestamp.to_vec(), snapshot.to_vec());
+            let timestamp = timestamp.to_vec();
+            let snapshot = snapshot.to_vec();
             Head { root_version: 1, timestamp, snapshot, inlines: Vec::new() }.encode()
         };
         let mixed =

@@ -140,7 +140,8 @@ impl Head {
     }
 
     fn to_wire(&self) -> WireHead {
-        let (timestamp, snapshot) = (self.timestamp.clone(), self.snapshot.clone());
+        let timestamp = self.timestamp.clone();
+        let snapshot = self.snapshot.clone();
         let inlines = self.inlines.iter().map(InlineFile::to_wire).collect();
         WireHead { root_version: self.root_version, timestamp, snapshot, inlines }
     }
@@ -179,7 +180,10 @@ impl Head {
     /// not signed in the exact form that a head requires; or these two alone are too large. An inline file that
     /// receivers would refuse (a role that the snapshot does not pin by hash, or a duplicate name) is left out.
     pub fn from_trusted(trusted: &TrustedMetadata, inlines: impl IntoIterator<Item = InlineFile>) -> Option<Self> {
-        let snapshot = trusted.snapshot().filter(|_| trusted.missing_snapshot().is_none())?;
+        let snapshot = trusted.snapshot()?;
+        if trusted.missing_snapshot().is_some() {
+            return None;
+        }
         let (timestamp_form, snapshot_form) = trusted.head_form()?;
         if snapshot_form != snapshot.bytes() {
             return None;

@@ -19,7 +19,8 @@ const ORDER: [u8; 32] = [
 /// `None` if the bytes are not a DER signature.
 pub(super) fn normalise(signature: &[u8]) -> Option<Vec<u8>> {
     let [r, s] = two_integers(signature).ok()?;
-    let (r, s) = (padded(&r)?, padded(&s)?);
+    let r = padded(&r)?;
+    let s = padded(&s)?;
     let mirrored = order_minus(&s)?;
     [UintRef::new(&r).ok()?, UintRef::new(&s.min(mirrored)).ok()?].to_der().ok()
 }

@@ -83,7 +83,8 @@ pub(super) fn rsa(pem: &str) -> Option<RsaComponents> {
 pub(super) fn two_integers(der: &[u8]) -> Result<[Vec<u8>; 2], der::Error> {
     let mut reader = SliceReader::new(der)?;
     let numbers = reader.sequence(|numbers| {
-        let (first, second) = (UintRef::decode(numbers)?, UintRef::decode(numbers)?);
+        let first = UintRef::decode(numbers)?;
+        let second = UintRef::decode(numbers)?;
         Ok::<_, der::Error>([first.as_bytes().to_vec(), second.as_bytes().to_vec()])
     })?;
     reader.finish()?;

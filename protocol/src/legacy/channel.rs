@@ -115,7 +115,7 @@ impl TimedRollout {
                 StageTarget::Percent(percent) if rollout.stages.last().is_some_and(|last| last.percent > *percent) => {}
                 StageTarget::Percent(percent) => rollout.stages.push(PercentStage { percent: *percent, at }),
                 StageTarget::Labelled(selector) => {
-                    let label = selector.labels().next().filter(|_| !selector.is_compound()).cloned();
+                    let label = if selector.is_compound() { None } else { selector.labels().next().cloned() };
                     rollout.labels.extend(label.map(|(key, value)| LabelStage { key, value, at }));
                 }
             }
@@ -247,7 +247,8 @@ impl ReleasePointer {
             policy.catch_up(if self.paused { paused_at } else { EPOCH });
         }
         let Some(offer) = policy.offers.last_mut() else { return Ok(()) };
-        (offer.resumed_at, offer.allows_downgrade) = (self.resumed_at, allows_downgrade);
+        offer.resumed_at = self.resumed_at;
+        offer.allows_downgrade = allows_downgrade;
         if self.is_halted && offer.halt_reason.is_none() {
             offer.halt_reason = Some(policy.pause.take().and_then(|pause| pause.reason).unwrap_or_default());
         }
@@ -301,7 +302,9 @@ pub(crate) fn write_policy(policy: &ChannelPolicy) -> Value {
     let pointer = ReleasePointer::for_nodes(policy);
     let (compound, simple) = policy.assigned_to.iter().cloned().partition(MachineSelector::is_compound);
     let mut own = ChannelPolicy { assigned_to: compound, ..policy.clone() };
-    if let Some(previous) = pointer.previous.as_ref().filter(|_| !pointer.paused) {
+    if !pointer.paused
+        && let Some(previous) = pointer.previous.as_ref()
+    {
         // 0.1.0 gives `previous` to machines on a recalled version. Without that, frequent releases would starve them.
         let known = policy.past.keys().chain(policy.offers.iter().map(|offer| &offer.version));
         own.recalled.extend(known.filter(|old| *old < previous && !policy.yanked.contains(old)).cloned());

@@ -29,10 +29,16 @@ impl AdmissionPolicy {
     /// The credential with which this node responds to `shown`. A machine with 0.1.0 reads only one grant. If it shows a
     /// grant of a former key and no ticket, it has missed the rotation, and gets the seed's grant of that key.
     pub fn credential_for(&self, peer: &PeerId, shown: &Credential) -> Credential {
-        let (own, repository) = (&self.credential, &self.repository);
+        let own = &self.credential;
+        let repository = &self.repository;
         let matching = || {
-            let (register, theirs) = (self.register.as_ref()?, shown.grant.as_ref().filter(|_| shown.claim.is_none())?);
-            let mut keys = register.former_keys.chunks(1).filter(|_| !own.former_grants.is_empty());
+            if shown.claim.is_some() {
+                return None;
+            }
+            let register = self.register.as_ref()?;
+            let theirs = shown.grant.as_ref()?;
+            let former_keys = if own.former_grants.is_empty() { &[] } else { register.former_keys.as_slice() };
+            let mut keys = former_keys.chunks(1);
             let key = keys.find(|key| Grant::open(theirs, GrantSubject::Machine(peer), repository, key).is_some())?;
             let mut grants = own.former_grants.iter();
             grants.find(|grant| {

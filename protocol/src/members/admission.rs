@@ -241,7 +241,8 @@ impl AdmissionPolicy {
         now: UtcTime,
         private_keys: PrivateKeys<'_>,
     ) -> Option<Result<TicketClaims, Refusal>> {
-        let (register, claim) = (self.register.as_ref()?, shown.claim.as_ref()?);
+        let register = self.register.as_ref()?;
+        let claim = shown.claim.as_ref()?;
         let claims = claim.open(peer, &self.repository, &private_keys(&self.keys), &register.rules)?;
         Some(if !register.is_up_to_date {
             Err(Refusal::NotYet)
@@ -326,7 +327,8 @@ mod tests {
 
     #[test]
     fn a_stranger_is_told_nothing_and_a_newcomer_needs_a_ticket_and_a_seed() {
-        let (seed, member) = (policy(MemberRole::Seed), policy(MemberRole::Member));
+        let seed = policy(MemberRole::Seed);
+        let member = policy(MemberRole::Member);
         for policy in [&seed, &member] {
             assert_eq!(admit(policy, 1, &Credential::default(), 0), Err(Refusal::Unknown));
             assert_eq!(
@@ -381,7 +383,8 @@ mod tests {
 
     #[test]
     fn a_member_that_comes_with_another_ticket_gets_what_that_one_permits_while_it_is_open() {
-        let (mut seed, grant) = (policy(MemberRole::Seed), Grant::new(MemberRole::Member, claims(0), at(0)));
+        let mut seed = policy(MemberRole::Seed);
+        let grant = Grant::new(MemberRole::Member, claims(0), at(0));
         let other = TicketClaims { products: ["editor".parse().expect("a name")].into(), ..claims(1) };
         let shown = Credential { grant: with_grant(1, &grant, 1).grant, ..with_ticket(1, &other) };
         let terms_of = |policy: &AdmissionPolicy| {
@@ -427,7 +430,8 @@ mod tests {
     #[test]
     fn guests_meet_seeds_and_each_other_and_never_members() {
         let with = |role| AdmissionPolicy { admits_guests: true, ..policy(role) };
-        let (nothing, grant) = (Credential::default(), Grant::new(MemberRole::Member, claims(0), at(0)));
+        let nothing = Credential::default();
+        let grant = Grant::new(MemberRole::Member, claims(0), at(0));
         assert_eq!(admit(&with(MemberRole::Seed), 1, &nothing, 0), Ok(Member::guest()));
         assert_eq!(admit(&with(MemberRole::Guest), 1, &nothing, 0), Ok(Member::guest()));
         assert_eq!(admit(&with(MemberRole::Member), 1, &nothing, 0), Err(Refusal::IsGuest));

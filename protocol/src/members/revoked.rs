@@ -263,7 +263,8 @@ mod tests {
     }
 
     fn add(revoked: &mut Revoked, target: RevocationTarget, when: i64) -> bool {
-        let (repository, key) = (Digest::of(b"repository"), SigningKey::from_seed([1; 32]));
+        let repository = Digest::of(b"repository");
+        let key = SigningKey::from_seed([1; 32]);
         let signed = Revocation { target, at: at(when) }.sign(&repository, &key);
         assert_eq!(Revocation::open(&signed, &Digest::of(b"another"), &[key.public()]), None);
         let entry = Revocation::open(&signed, &repository, &[key.public()]).expect("signed");
@@ -294,7 +295,8 @@ mod tests {
 
     #[test]
     fn the_access_list_alone_revokes_what_its_notices_did() {
-        let (name, peer): (Label, _) = ("acme".parse().expect("a name"), PeerId::from_bytes(&[7; 4]).expect("an id"));
+        let name: Label = "acme".parse().expect("a name");
+        let peer = PeerId::from_bytes(&[7; 4]).expect("an id");
         let mut noticed = Revoked::default();
         add(&mut noticed, RevocationTarget::Ticket { name: name.clone(), number: 1, with_machines: true }, 0);
         add(&mut noticed, RevocationTarget::Ticket { name: name.clone(), number: 2, with_machines: false }, 0);
@@ -329,7 +331,8 @@ mod tests {
     #[test]
     fn lists_can_be_joined_in_any_order() {
         let peer = |number: u8| PeerId::from_bytes(&[number; 8]).expect("in bounds");
-        let (mut one, mut other) = (Revoked::default(), Revoked::default());
+        let mut one = Revoked::default();
+        let mut other = Revoked::default();
         for (number, when) in [(1, 0), (2, 50)] {
             assert!(add(&mut one, RevocationTarget::Machine(peer(number)), when));
         }

@@ -98,7 +98,9 @@ impl Offer {
     /// Opens the next stage, if there is one.
     pub fn open_next(&mut self, at: UtcTime) {
         if self.open < self.stages.len() {
-            (self.open, self.opened_at, self.passed_at) = (self.open + 1, at, None);
+            self.open = self.open + 1;
+            self.opened_at = at;
+            self.passed_at = None;
         }
     }
 }

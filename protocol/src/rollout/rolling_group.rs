@@ -25,7 +25,8 @@ impl FromStr for RollingGroup {
     fn from_str(text: &str) -> Result<Self, InvalidRollingGroup> {
         let read = || {
             let (label, at_once) = text.rsplit_once(':')?;
-            let ((key, value), at_once) = (parse_label(label)?, at_once.trim().parse::<u32>().ok()?);
+            let (key, value) = parse_label(label)?;
+            let at_once = at_once.trim().parse::<u32>().ok()?;
             (at_once > 0).then_some(Self { key, value, at_once })
         };
         read().ok_or_else(|| InvalidRollingGroup(quote(text)))

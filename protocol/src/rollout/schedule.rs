@@ -61,7 +61,8 @@ impl RolloutSchedule {
             StageTime::After(seconds) => now.plus_seconds(i64::try_from(seconds).unwrap_or(i64::MAX)),
             StageTime::At(time) => time,
         };
-        let (mut timed, mut before) = (Vec::new(), None);
+        let mut timed = Vec::new();
+        let mut before = None;
         for stage in &self.0 {
             if let StageTarget::Percent(percent) = stage.0 {
                 let (least, earliest) = before.unwrap_or((0, time_of(stage.1)));
@@ -76,7 +77,8 @@ impl RolloutSchedule {
             timed.push(stage);
         }
         timed.sort_by_key(|(_, when)| time_of(*when));
-        let (mut stages, mut previous) = (Vec::new(), now);
+        let mut stages = Vec::new();
+        let mut previous = now;
         for (target, when) in timed {
             let at = time_of(*when).max(now);
             let (delay_s, not_before) = match when {

@@ -63,7 +63,8 @@ impl MachineSelector {
 
 /// Splits `text` at each `word` between two labels. Any other belongs to a label: `dept=research and development`.
 fn split<'a>(text: &'a str, word: &str) -> Vec<&'a str> {
-    let (mut parts, mut start) = (Vec::new(), 0);
+    let mut parts = Vec::new();
+    let mut start = 0;
     for (at, _) in text.match_indices(word) {
         let rest = &text[at + word.len()..];
         let next = [AND, EXCEPT].iter().filter_map(|word| rest.find(word)).min().unwrap_or(rest.len());

@@ -173,7 +173,8 @@ fn a_file_of_0_1_0_is_two_offers_that_advance_by_the_clock() {
 fn a_change_by_a_seed_with_0_1_0_holds() {
     let before = policy([good(0), Offer::to_all(v(1), at(0)), halted(2), offer(3, PLAN, 2), offer(4, PLAN, 1)]);
     let mut file = file_of(&before);
-    (file["paused"], file["paused_at"]) = (json!(true), json!(at(5)));
+    file["paused"] = json!(true);
+    file["paused_at"] = json!(at(5));
     let pause = Some(ChannelPause { since: at(5), reason: None });
     assert_eq!(parse(&file), Ok(ChannelPolicy { pause, ..before.clone() }), "a pause keeps the rollouts");
     file["version"] = json!("1.5.0");
@@ -262,7 +263,8 @@ fn another_artifact_shuffles_the_nodes() {
         let artifact = Digest::of(artifact);
         (0..10_000_u32).filter(|node| percentile_of(&artifact, &node.to_be_bytes()) < 100).collect()
     };
-    let (a, b) = (first(b"a"), first(b"b"));
+    let a = first(b"a");
+    let b = first(b"b");
     assert!(a.iter().filter(|node| b.contains(node)).count() < 10);
 }
 
@@ -289,7 +291,8 @@ proptest! {
     #[test]
     fn a_policy_round_trips_and_catching_up_opens_nothing(policy in any_policy(), earlier in 0..3 * DAY_S, later in 0..3 * DAY_S) {
         prop_assert_eq!(ChannelPolicy::parse(&policy.encode()), Ok(policy.clone()));
-        let (mut caught_up, now) = (policy.clone(), at(earlier + later));
+let mut caught_up = policy.clone();
+let now = at(earlier + later);
         caught_up.catch_up(at(earlier));
         for (before, after) in policy.offers.iter().zip(&caught_up.offers) {
             prop_assert_eq!(policy.open_stages(before, now), caught_up.open_stages(after, now));

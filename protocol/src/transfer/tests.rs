@@ -106,7 +106,7 @@ fn control() -> impl Strategy<Value = ControlMessage> {
                     labels: labels.iter().map(|(key, value)| (label(key), label(value))).collect(),
                     products: [((closed.product.clone(), closed.channel.clone()), record)].into(),
                     agent: labels.values().next().map(|value| label(value)),
-                    patch_schema: Some(2).filter(|_| !labels.is_empty()),
+                    patch_schema: if labels.is_empty() { None } else { Some(2) },
                     closed: vec![closed],
                 }))
             }),

@@ -166,7 +166,9 @@ impl Ceremony {
         for (role, mut targets) in roles {
             let base = trusted.role(&role);
             targets.version = base.map_or(1, |base| base.version.saturating_add(1));
-            if let Some(base) = base.filter(|_| role != RoleName::targets()) {
+            if let Some(base) = base
+                && role != RoleName::targets()
+            {
                 bases.push((role.clone(), base.bytes().to_vec()));
             }
             drafts.push((role, sign_role(&targets, &[])));

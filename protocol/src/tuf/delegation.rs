@@ -53,7 +53,8 @@ impl DelegatedRole {
     /// [`Delegations::with_role`] sets them.
     pub fn new(name: RoleName, paths: &[&str]) -> Self {
         let paths = Some(paths.iter().map(|&path| path.to_owned()).collect());
-        let (keyids, other) = (Vec::new(), BTreeMap::new());
+        let keyids = Vec::new();
+        let other = BTreeMap::new();
         Self { name, keyids, threshold: 1, terminating: false, paths, path_hash_prefixes: None, other }
     }
 
@@ -146,7 +147,8 @@ fn path_matches(pattern: &str, path: &str) -> bool {
 fn segment_matches(pattern: &str, segment: &str) -> bool {
     let pattern: Vec<char> = pattern.chars().collect();
     let text: Vec<char> = segment.chars().collect();
-    let (mut p, mut t) = (0, 0);
+    let mut p = 0;
+    let mut t = 0;
     let mut retry: Option<(usize, usize)> = None;
     while t < text.len() {
         let step = match pattern.get(p) {

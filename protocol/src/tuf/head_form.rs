@@ -94,7 +94,8 @@ impl TrustedMetadata {
         timestamp.snapshot.check(&role, snapshot)?;
         let snapshot: Verified<Snapshot> = self.read_exact(TopRole::Snapshot, snapshot)?;
         if snapshot.version != timestamp.snapshot.version {
-            let (expected, found) = (timestamp.snapshot.version, snapshot.version);
+            let expected = timestamp.snapshot.version;
+            let found = snapshot.version;
             return Err(HeadFormError::Metadata(TufError::Version { role, expected, found }));
         }
         Ok((timestamp, snapshot))

@@ -122,7 +122,8 @@ impl TrustedMetadata {
         if path.len() > MAX_TARGET_PATH_BYTES {
             return BorrowedResolution::NotFound;
         }
-        let (root, targets) = (RoleName::root(), RoleName::targets());
+        let root = RoleName::root();
+        let targets = RoleName::targets();
         let mut visited: BTreeSet<&RoleName> = BTreeSet::new();
         let mut stack: Vec<(&RoleName, &RoleName)> = vec![(&root, &targets)];
         while let Some((delegator, role)) = stack.pop() {
@@ -195,7 +196,7 @@ impl TrustedMetadata {
         let Some(timestamp) = &self.timestamp else {
             return missing(RoleName::timestamp());
         };
-        let current = self.snapshot.as_ref().filter(|_| self.missing_snapshot().is_none());
+        let current = if self.missing_snapshot().is_none() { self.snapshot.as_ref() } else { None };
         let Some(snapshot) = current else {
             return missing(RoleName::snapshot());
         };

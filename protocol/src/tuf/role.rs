@@ -107,7 +107,10 @@ impl Root {
     /// Creates a root without keys. Add the keys of each role with [`Root::with_role`].
     pub fn new(version: u64, expires: UtcTime) -> Self {
         let no_keys = || RoleKeys::new(Vec::new(), 1);
-        let (root, timestamp, snapshot, targets) = (no_keys(), no_keys(), no_keys(), no_keys());
+        let root = no_keys();
+        let timestamp = no_keys();
+        let snapshot = no_keys();
+        let targets = no_keys();
         let roles = RootRoles { root, timestamp, snapshot, targets, other: BTreeMap::new() };
         Self { version, expires, consistent_snapshot: true, keys: KeyTable::new(), roles, other: BTreeMap::new() }
     }
@@ -204,7 +207,8 @@ pub struct Timestamp {
 impl Timestamp {
     /// A timestamp that names `snapshot` as the newest.
     pub fn new(version: u64, expires: UtcTime, snapshot: FileMeta) -> Self {
-        let (ancestors, other) = (Vec::new(), BTreeMap::new());
+        let ancestors = Vec::new();
+        let other = BTreeMap::new();
         Self { version, expires, snapshot, signed_at: None, prev_sha256: None, ancestors, other }
     }
 
@@ -318,7 +322,8 @@ impl Snapshot {
 impl SignedPart for Snapshot {
     fn from_signed(mut fields: SignedFields) -> Result<Self, String> {
         fields.check_header(Self::TYPE)?;
-        let (version, expires) = (fields.version()?, fields.required("expires")?);
+        let version = fields.version()?;
+        let expires = fields.required("expires")?;
         let snapshot = Self { version, expires, meta: fields.required("meta")?, other: fields.rest() };
         snapshot.meta.values().try_for_each(FileMeta::validate)?;
         Ok(snapshot)
@@ -355,7 +360,9 @@ pub struct Targets {
 impl Targets {
     /// A role without targets or delegations.
     pub fn new(version: u64, expires: UtcTime) -> Self {
-        let (targets, security_floor, other) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let targets = BTreeMap::new();
+        let security_floor = BTreeMap::new();
+        let other = BTreeMap::new();
         Self {
             version,
             expires,
@@ -425,7 +432,8 @@ impl SignedPart for Targets {
             let security_floor =
                 self.security_floor.iter().map(|(product, version)| (product.clone(), version.to_string())).collect();
             let other = self.other.get(UPDRAFT).and_then(Value::as_object).cloned().unwrap_or_default();
-            let (admits_guests, access) = (self.admits_guests, AccessList::clone(&self.access));
+            let admits_guests = self.admits_guests;
+            let access = AccessList::clone(&self.access);
             fields.put(
                 UPDRAFT,
                 &UpdraftFields { security_floor, admits_guests, access, other: other.into_iter().collect() },

@@ -169,7 +169,9 @@ impl CrashPlan {
             line.push(b'\n');
             record.write_all(&line).expect("the record can be written");
         }
-        if let Some(trouble) = self.fault.filter(|_| self.fault_at == Some(progress.steps)) {
+        if let Some(trouble) = self.fault
+            && self.fault_at == Some(progress.steps)
+        {
             trouble.inject(&self.fault_in);
         }
         if self.kill_at == Some(progress.steps) || self.kill_on_touch && matches!(step, DiskStep::MakeDir(_)) {

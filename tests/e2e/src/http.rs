@@ -71,7 +71,8 @@ pub fn send(address: &str, method: &str, path: &str, headers: &[(&str, &str)], b
 
 fn parse(bytes: &[u8]) -> Option<TestResponse> {
     let end = bytes.windows(4).position(|window| window == b"\r\n\r\n")?;
-    let (head, body) = (str::from_utf8(&bytes[..end]).ok()?, bytes[end + 4..].to_vec());
+    let head = str::from_utf8(&bytes[..end]).ok()?;
+    let body = bytes[end + 4..].to_vec();
     let mut lines = head.split("\r\n");
     let status = lines.next()?.strip_prefix("HTTP/1.")?.get(2..5)?.parse().ok()?;
     let headers: Vec<(String, String)> = lines

@@ -48,7 +48,9 @@ pub async fn start(machines: u32) -> (Cluster, PathBuf) {
         halt_percent: Some(SettingUpdate::To(20)),
         ..ChannelSettings::default()
     };
-    let (product, channel, change) = (product(), Channel::stable(), ChannelChange::Set(settings));
+    let product = product();
+    let channel = Channel::stable();
+    let change = ChannelChange::Set(settings);
     let change = ChannelRequest { product, channel, change, dry_run: false };
     call::<Value>(cluster.seed(), ApiRequest::ChangeChannel(Box::new(change))).await.expect("the channel changes");
 

@@ -169,7 +169,8 @@ fn text(file: &File) -> String {
 /// # Panics
 /// If it cannot be started.
 pub fn spawn(command: &mut Command, what: &str) -> ChildProcess {
-    let (out, err) = (anonymous(), anonymous());
+    let out = anonymous();
+    let err = anonymous();
     command.stdin(Stdio::null()).stdout(duplicate(&out)).stderr(duplicate(&err));
     let child = start(command).unwrap_or_else(|error| panic!("{what} cannot be started: {error}"));
     ChildProcess { child, out, err }

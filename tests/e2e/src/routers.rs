@@ -161,7 +161,8 @@ impl TestInternet {
     /// If the system refuses.
     pub fn site(&mut self, router: RouterKind) -> usize {
         let number = self.sites.len();
-        let (same_port, open) = (rules("oifname wan masquerade;"), String::from("true"));
+        let same_port = rules("oifname wan masquerade;");
+        let open = String::from("true");
         let other_port =
             format!("oifname wan tcp sport 4880 snat to 11.18.{number}.2:14880-14899; oifname wan masquerade;");
         // From the outside to the inside.
@@ -229,7 +230,8 @@ impl TestInternet {
             answer(protocol != ForwardingProtocol::Upnp),
             answer(protocol == ForwardingProtocol::Upnp),
         );
-        let (file, pid_file) = (directory.path().join("settings"), directory.path().join("pid"));
+        let file = directory.path().join("settings");
+        let pid_file = directory.path().join("pid");
         std::fs::write(&file, settings).expect("writable");
         let mut command = router.command("miniupnpd");
         command.arg("-d").arg("-f").arg(file).arg("-P").arg(pid_file).stdout(Stdio::null()).stderr(Stdio::null());
@@ -321,7 +323,8 @@ impl TestInternet {
     /// One more machine of a site, and its address.
     fn machine(&mut self, site: usize) -> (&NetworkNamespace, String) {
         let RoutedSite { network, routers, machines, .. } = &mut self.sites[site];
-        let (machine, host) = (NetworkNamespace::new().expect("the core has one"), machines.len() + 2);
+        let machine = NetworkNamespace::new().expect("the core has one");
+        let host = machines.len() + 2;
         let wire = format!(
             "ip link add machine{host} type veth peer name eth0 netns {}
              ip link set machine{host} master lan up",

@@ -107,7 +107,8 @@ pub fn release_of(
         version: version.parse().expect("a version"),
         platform: Platform::any(),
     };
-    let (file_name, encoded) = (file_name.parse().expect("a file name"), manifest.encode());
+    let file_name = file_name.parse().expect("a file name");
+    let encoded = manifest.encode();
     Release {
         path: id.path(&file_name),
         file_name,
@@ -205,7 +206,8 @@ impl TestRepository {
     }
 
     fn delegate(&mut self, role: DelegatedRole, now: UtcTime) {
-        let (name, key) = (role.name.clone(), self.keys.key(&role.name).public());
+        let name = role.name.clone();
+        let key = self.keys.key(&role.name).public();
         self.change(&RoleName::targets(), now, |targets| {
             let delegations = targets.delegations.take().unwrap_or_default();
             targets.delegations = Some(delegations.with_role(role, 1, &[key]));
@@ -284,7 +286,8 @@ impl TestRepository {
     /// # Panics
     /// If the new root does not verify, which would be a bug.
     pub fn rotate(&mut self, top: TopRole, now: UtcTime) {
-        let (name, signer) = (top.name(), self.keys.key(&RoleName::root()));
+        let name = top.name();
+        let signer = self.keys.key(&RoleName::root());
         *self.keys.replaced.entry(name.clone()).or_default() += 1;
         let key = self.keys.key(&name).public();
         self.next_root(&signer, now, |root| root.with_role(top, 1, &[key]));

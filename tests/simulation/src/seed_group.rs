@@ -50,7 +50,8 @@ impl<R: Clone> SeedGroup<R> {
     pub fn new(count: u64, rows: &R, takeover_timeout_ms: u64) -> Self {
         let data = |number| (number == 0).then(|| SeedData { signed: Vec::new(), rows: rows.clone() });
         let seeds = (0..count).map(|number| SimulatedSeed::new(number, data(number), takeover_timeout_ms)).collect();
-        let (bucket, outputs) = (SimulatedBucket::new(), Vec::new());
+        let bucket = SimulatedBucket::new();
+        let outputs = Vec::new();
         let mut group = Self { seeds, bucket, outputs, takeover_timeout_ms, now_ms: 0, signature_count: 0 };
         for seed in 0..group.seeds.len() {
             group.start(seed);

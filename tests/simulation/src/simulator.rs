@@ -163,7 +163,9 @@ impl<E> Simulator<E> {
 
     /// Attaches the next node.
     pub(crate) fn attach(&mut self, link: AccessLink) {
-        let (sessions, asked, uplink) = (BTreeSet::new(), BTreeSet::new(), SimUplink::default());
+        let sessions = BTreeSet::new();
+        let asked = BTreeSet::new();
+        let uplink = SimUplink::default();
         self.endpoints.push(SimEndpoint {
             link,
             sessions,

@@ -335,13 +335,15 @@ impl SwarmModel {
     pub fn lose(&mut self, node: usize, pieces: &[u32]) {
         let here = &mut self.nodes[node];
         assert!(here.counted && here.have.is_full(), "{node} has everything");
-        (here.counted, here.done_us) = (false, None);
+        here.counted = false;
+        here.done_us = None;
         self.done -= 1;
         for piece in pieces {
             here.have.clear(*piece);
             here.monitor.rejected(&self.manifest, *piece);
         }
-        let (artifact, now_ms) = (self.artifact, self.simulator.now_us / 1_000);
+        let artifact = self.artifact;
+        let now_ms = self.simulator.now_us / 1_000;
         let told = here.fetch.mark_lost(&artifact, pieces).expect("it had them");
         let asked = here.fetch.want(artifact, now_ms);
         self.apply(node, told);

@@ -135,7 +135,8 @@ pub fn run(scenario: SwarmScenario, peers: usize, length: u64, random_seed: u64)
 pub fn finish(model: &mut SwarmModel, peers: usize, bound_us: u64) -> SwarmReport {
     let complete = model.run_until(TIMEOUT_FACTOR * bound_us, SwarmModel::all_done);
     let useful = (1..=peers).map(|peer| model.progress(peer)).sum::<f64>() * model.length() as f64;
-    let (WastedBytes { duplicate, rejected }, late) = (model.waste, model.late());
+    let WastedBytes { duplicate, rejected } = model.waste;
+    let late = model.late();
     assert!(duplicate as f64 <= useful * 0.01, "{duplicate} bytes were received twice");
     SwarmReport {
         complete,

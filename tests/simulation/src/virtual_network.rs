@@ -183,7 +183,8 @@ impl VirtualNetwork {
 
     /// Whether there is a route between two nodes.
     fn reaches(&self, one: usize, other: usize) -> bool {
-        let (one, other) = (&self.nodes[one], &self.nodes[other]);
+        let one = &self.nodes[one];
+        let other = &self.nodes[other];
         one.online && other.online && one.is_partitioned == other.is_partitioned
     }
 
@@ -279,7 +280,8 @@ impl VirtualNetwork {
                 let Some(other) = self.session(index, &peer) else { return };
                 if self.simulator.has_session(other, index) {
                     // The peer still receives everything that was sent before.
-                    let (peer, reason) = (self.nodes[index].id.clone(), "the other left".to_owned());
+                    let peer = self.nodes[index].id.clone();
+                    let reason = "the other left".to_owned();
                     self.later(other, SwarmInput::Disconnected { peer, reason });
                 }
                 self.end_session(index, other);

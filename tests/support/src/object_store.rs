@@ -122,7 +122,8 @@ impl FakeBucket {
         let Some((first, last)) = range.and_then(|range| range.split_once('-')) else {
             return respond(StatusCode::OK, Some(etag(bytes)), bytes.clone());
         };
-        let (first, last): (usize, usize) = (first.parse().expect("a number"), last.parse().expect("a number"));
+        let first: usize = first.parse().expect("a number");
+        let last: usize = last.parse().expect("a number");
         let part = bytes.slice(first.min(bytes.len())..(last + 1).min(bytes.len()));
         respond(StatusCode::PARTIAL_CONTENT, Some(etag(bytes)), part)
     }
@@ -180,7 +181,8 @@ impl FakeObjectStore {
     /// If there is no port.
     pub async fn start() -> Self {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let (address, state) = (listener.local_addr().expect("bound"), Arc::<Mutex<FakeBucket>>::default());
+        let address = listener.local_addr().expect("bound");
+        let state = Arc::<Mutex<FakeBucket>>::default();
         let shared = Arc::clone(&state);
         let route = move |method: Method, uri: Uri, headers: HeaderMap, body: Bytes| {
             let answer = lock(&shared).handle(&method, &uri, headers, body);

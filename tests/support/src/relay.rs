@@ -37,7 +37,8 @@ struct LinkShaper {
 
 impl LinkShaper {
     fn unlimited() -> Arc<Self> {
-        let (bytes_per_second, free_at_ns) = (AtomicU64::new(0), AtomicU64::new(0));
+        let bytes_per_second = AtomicU64::new(0);
+        let free_at_ns = AtomicU64::new(0);
         Arc::new(Self { bytes_per_second, left: AtomicU64::new(u64::MAX), free_at_ns, start: Instant::now() })
     }
 
@@ -75,7 +76,8 @@ impl TcpRelay {
     pub fn start(target: SocketAddr) -> Self {
         let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a free port");
         let address = listener.local_addr().expect("a bound socket has an address");
-        let (pace, upload) = (LinkShaper::unlimited(), LinkShaper::unlimited());
+        let pace = LinkShaper::unlimited();
+        let upload = LinkShaper::unlimited();
         let shared = (Arc::clone(&pace), Arc::clone(&upload));
         thread::spawn(move || {
             while let Ok((client, _)) = listener.accept() {

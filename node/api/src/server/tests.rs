@@ -113,7 +113,8 @@ async fn an_error_keeps_its_code_message_and_hint() {
 fn exchange(node: &FakeNode, request: impl Into<Vec<u8>>) -> JoinHandle<String> {
     use std::io::{Read as _, Write as _};
 
-    let (data_dir, request) = (node.dir.path().to_owned(), request.into());
+    let data_dir = node.dir.path().to_owned();
+    let request = request.into();
     spawn_blocking(move || {
         let mut stream = local::connect(&data_dir, DEADLINE).expect("connects");
         // A node that refuses the request may close the connection before it has read everything.
@@ -217,7 +218,9 @@ async fn a_slow_event_reader_loses_the_oldest_and_learns_how_many() {
     }
     call.reply.finish(Ok(ApiResponse::Done {}));
     let (received, dropped, last) = spawn_blocking(move || {
-        let (mut received, mut dropped, mut last) = (0, 0, 0);
+        let mut received = 0;
+        let mut dropped = 0;
+        let mut last = 0;
         loop {
             match conversation.receive().expect("answers") {
                 ResponseLine::Event(event) => {

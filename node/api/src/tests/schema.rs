@@ -60,9 +60,10 @@ fn document() -> Value {
         settings.untagged_enum_variant_titles = true;
     });
     let generator = &mut settings.into_generator();
-    let (requests, responses) =
-        (variants::<ApiRequest>(generator, "oneOf"), variants::<ApiResponse>(generator, "anyOf"));
-    let (line, error) = (generator.subschema_for::<ResponseLine<Value>>(), generator.subschema_for::<ErrorBody>());
+    let requests = variants::<ApiRequest>(generator, "oneOf");
+    let responses = variants::<ApiResponse>(generator, "anyOf");
+    let line = generator.subschema_for::<ResponseLine<Value>>();
+    let error = generator.subschema_for::<ErrorBody>();
     let mut paths = Map::new();
     for (method, name) in ROUTES {
         let request = requests.iter().find(|request| request["required"][0] == name).expect("each route is a request");

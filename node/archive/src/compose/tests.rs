@@ -166,7 +166,8 @@ fn no_two_products_share_a_project_or_the_prefix_of_a_volume() {
 #[test]
 fn a_copy_follows_no_link_and_its_digest_follows_the_content() {
     let scratch = tempfile::tempdir().expect("a directory");
-    let (from, mut copies) = (scratch.path().join("from"), 0);
+    let from = scratch.path().join("from");
+    let mut copies = 0;
     fs::create_dir_all(from.join("conf")).expect("writable");
     let mut copy = |path: &str| {
         copies += 1;

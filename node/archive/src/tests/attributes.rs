@@ -64,7 +64,8 @@ fn a_packed_directory_comes_out_as_it_was() {
 #[test]
 fn two_builds_are_equal_once_times_are_capped() {
     let tree = nasty_tree();
-    let (one, other) = (temporary(), temporary());
+    let one = temporary();
+    let other = temporary();
     make(one.path(), &tree);
     make(other.path(), tree.iter().rev());
     set_time(&other.path().join("one block"), 2_000_000_000);
@@ -100,7 +101,8 @@ fn setuid_is_installed_only_where_the_machine_allows_it() {
     let (bytes, packed) = pack_bytes(source.path(), 1).expect("packed");
     for (allowed, mode, count) in [(false, 0o755, 1), (true, 0o4755, 0)] {
         let bench = UnpackFixture::new(&bytes);
-        let (artifact, staging) = (bench.artifact(), bench.staging());
+        let artifact = bench.artifact();
+        let staging = bench.staging();
         let found = unpack(&artifact, &expected(&packed), &staging, allowed, &mut || true);
         let found = found.expect("unpacked").unprivileged;
         assert_eq!(found.count, count);

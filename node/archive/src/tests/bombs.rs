@@ -22,7 +22,8 @@ fn a_bomb_is_unpacked_no_further_than_declared() {
 #[test]
 fn a_bomb_from_which_a_patch_starts_is_unpacked_no_further_than_declared() {
     let archive = compress(&raw(|tar| tar.file(b"bomb", &vec![0; 48 << 20])));
-    let (bench, mut release) = (UnpackFixture::new(&archive), anything(&archive));
+    let bench = UnpackFixture::new(&archive);
+    let mut release = anything(&archive);
     release.content.length = DECLARED_BYTES;
     let unpacked = ReleaseFiles::unpacked(&bench.artifact(), &release, &bench.staging());
     assert!(matches!(unpacked, Err(PatchError::Archive(ArchiveError::ContentTooLong { .. }))));

@@ -83,8 +83,10 @@ fn a_patch_that_makes_too_much_is_stopped() {
 fn only_the_files_that_differ_are_extracted_for_a_patch() {
     let mut next = tree();
     next.insert(path(b"bin/run"), program(*b"#!/bin/sh\nexit 1\n"));
-    let (old, new) = (published(&tree(), "1.0.0"), published(&next, "1.1.0"));
-    let (mut old_index, mut new_index) = (old.index(), new.index());
+    let old = published(&tree(), "1.0.0");
+    let new = published(&next, "1.1.0");
+    let mut old_index = old.index();
+    let mut new_index = new.index();
     let made = make_patch(&mut old_index, &mut new_index, 0, &space()).expect("a patch");
     for (index, published) in [(&old_index, &old), (&new_index, &new)] {
         let entries = 0..usize::try_from(published.release.content.entries).expect("few");

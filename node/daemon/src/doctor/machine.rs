@@ -228,7 +228,8 @@ mod tests {
     #[test]
     #[ignore = "needs root"]
     fn an_install_directory_that_the_nodes_user_cannot_write_is_a_problem() {
-        let (data_dir, app) = (other_users_directory(), tempfile::tempdir().expect("a directory"));
+        let data_dir = other_users_directory();
+        let app = tempfile::tempdir().expect("a directory");
         file::set_mode(&fs::File::open(app.path()).expect("there"), 0o755).expect("our own");
         let subscription = format!("[[subscriptions]]\nproduct = \"app\"\ndirectory = \"{}\"\n", app.path().display());
         fs::write(data_dir.path().join("updraft.toml"), subscription).expect("writable");

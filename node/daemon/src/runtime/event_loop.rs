@@ -174,7 +174,8 @@ mod tests {
         drop(NodeStorage::create(scratch.path(), &[]).expect("a new repository"));
         let node =
             start_offline(NodeConfig::new(scratch.path(), NodeRole::Seed).expect("valid")).await.expect("started");
-        let (event_loop, (begins, begun)) = (node.event_loop.clone(), oneshot::channel());
+        let event_loop = node.event_loop.clone();
+        let (begins, begun) = oneshot::channel();
         let (goes_on, may_go_on) = mpsc::sync_channel(0);
         let working = tokio::spawn(async move {
             let work = event_loop.long_blocking(move || {

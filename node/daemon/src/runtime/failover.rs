@@ -81,7 +81,8 @@ struct BackupWriter {
 impl BackupWriter {
     /// Builds an encrypted backup of the current state.
     async fn backup(&self, stamp: BackupStamp, signed: &Arc<SignedSet>) -> Result<Bytes, FailoverError> {
-        let (writer, signed) = (self.clone(), Arc::clone(signed));
+        let writer = self.clone();
+        let signed = Arc::clone(signed);
         let making = blocking(move || {
             let Self { storage, key, data_dir, name, archive } = &writer;
             let archive = lock(archive).clone();
@@ -149,7 +150,8 @@ impl LeaderLease {
         stop: CancellationToken,
     ) -> Self {
         let (changed, sync_lock, is_synced, last_writer, standbys, lost, closed) = Default::default();
-        let (status, state) = (watch::Sender::new(state.status()), state.into());
+        let status = watch::Sender::new(state.status());
+        let state = state.into();
         Self {
             state,
             changed,
@@ -206,7 +208,8 @@ impl LeaderLease {
         match (result, lock(&self.last_writer).clone()) {
             (Some(Ok(())), _) => Ok(()),
             (Some(Err(LeaseError::Lost)), Some(leader)) => {
-                let (address, repository) = (self.address.clone(), self.writer.storage.repository);
+                let address = self.address.clone();
+                let repository = self.writer.storage.repository;
                 Err(FailoverError::NotLeader(Box::new(OtherLeader { leader, address, repository })))
             }
             (Some(Err(error)), _) => Err(FailoverError::Failed(error.to_string())),
@@ -302,7 +305,8 @@ impl LeaderLease {
 
     /// Saves the position of the last backup, so that a later run recognises older backups.
     async fn save_position(&self) {
-        let (state, fact) = (self.writer.storage.state.clone(), (self.address.clone(), lock(&self.state).position()));
+        let state = self.writer.storage.state.clone();
+        let fact = (self.address.clone(), lock(&self.state).position());
         if let Err(error) = blocking(move || state.put_fact(POSITION_KEY, &fact)).await {
             tracing::warn!(%error, "the position of the last backup could not be saved");
         }
@@ -388,7 +392,8 @@ impl LeaderLease {
         let writer = self.writer.clone();
         let reading = blocking(move || BackupArchive::of(&writer.storage, &writer.key));
         let (archive, bytes) = reading.await.map_err(io::Error::other)?;
-        let (path, length) = (archive.path.clone(), bytes.len() as u64);
+        let path = archive.path.clone();
+        let length = bytes.len() as u64;
         self.bucket.put(&path, length, stream::iter([Ok(Bytes::from(bytes))]).boxed()).await?;
         let last = lock(&self.writer.archive).replace(Arc::new(archive));
         // Fencing: if the renewal succeeds, this seed is still the leader, so no other seed wrote the archives listed

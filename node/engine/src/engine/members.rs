@@ -200,8 +200,10 @@ impl Engine {
         self.members.used = Arc::new(before.used);
         self.members.access =
             access_list::AccessListState::restore(before.unconfirmed, before.revoked_machines, before.retired_keys);
-        (self.members.former_keys, self.members.key_generation) = (before.former_keys, before.key_generation);
-        (self.members.former_grants, self.members.overrides.own) = (before.former_grants, before.overrides);
+        self.members.former_keys = before.former_keys;
+        self.members.key_generation = before.key_generation;
+        self.members.former_grants = before.former_grants;
+        self.members.overrides.own = before.overrides;
         self.members.overrides.own_labels = self.config.settings.labels.clone();
         self.members.recovered_generation = before.recovered_generation;
         let list;
@@ -305,7 +307,9 @@ impl Engine {
 
     /// Sends the admission policy to the network shell, if it has changed.
     pub(super) fn update_admission_policy(&mut self, now: Now) {
-        let (role, members, time) = (self.role(), &self.members, self.grant_clock(now));
+        let role = self.role();
+        let members = &self.members;
+        let time = self.grant_clock(now);
         // An expired grant is presented all the same, because this node's clock may be wrong.
         let grant = members.grant.as_ref().filter(|grant| !grant.is_over(time));
         let needs_ticket = |grant: &Grant| {
@@ -320,8 +324,8 @@ impl Engine {
                 || grant.claims.role.is_operator()
                 || members.revoked.supersedes(&self.config.me, grant.serial)
         };
-        let claim = members.claim.as_ref().filter(|_| grant.is_none_or(needs_ticket)).cloned();
-        let name = self.config.settings.name.clone().filter(|_| grant.is_none() && claim.is_some());
+        let claim = if grant.is_none_or(needs_ticket) { members.claim.as_ref().cloned() } else { None };
+        let name = if grant.is_none() && claim.is_some() { self.config.settings.name.clone() } else { None };
         let policy = AdmissionPolicy {
             repository: self.config.repository,
             keys: members.keys.clone(),
@@ -378,8 +382,10 @@ impl Engine {
 
     /// Ends the sessions that the admission policy would refuse now.
     fn end_sessions(&mut self, now: Now) {
-        let (time, mut ending) = (self.grant_clock(now), Vec::new());
-        let (revoked, policy) = (&self.members.revoked, self.members.policy.as_ref());
+        let time = self.grant_clock(now);
+        let mut ending = Vec::new();
+        let revoked = &self.members.revoked;
+        let policy = self.members.policy.as_ref();
         for (peer, PeerSession { member, .. }) in self.peers.sessions() {
             let is_member_revoked = self.is_member_revoked(peer, member);
             let is_outdated = match &member.grant {
@@ -412,7 +418,10 @@ impl Engine {
     /// that the fleet does not reconnect all at once.
     fn end_stale_session(&mut self, now: Now) {
         let is_due = now.mono_ms >= self.members.rotated_ms + ROTATION_GRACE_MS;
-        let Some(policy) = self.members.policy.as_ref().filter(|_| is_due) else { return };
+        if !is_due {
+            return;
+        }
+        let Some(policy) = self.members.policy.as_ref() else { return };
         if let Some((peer, _)) =
             self.peers.sessions().iter().find(|(peer, session)| policy.is_stale(peer, &session.member))
         {

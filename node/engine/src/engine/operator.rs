@@ -109,12 +109,16 @@ impl Engine {
         now: Now,
         mut action: impl FnMut(&mut Subscription, &PlanContext<'_>) -> Result<(), CommandRefusal>,
     ) -> Result<(), CommandRefusal> {
-        let (mut found, mut is_accepted, mut refused, before) = (false, false, None, self.effects.len());
+        let mut found = false;
+        let mut is_accepted = false;
+        let mut refused = None;
+        let before = self.effects.len();
         let view = self.braked_catalog().cloned();
         let context = self.config.plan_context(view.as_deref(), &self.windows, now);
         for subscription in self.subscriptions.iter_mut().filter(|one| one.spec.installs(product, channel)) {
             let result = action(subscription, &context);
-            (found, is_accepted) = (true, is_accepted || result.is_ok());
+            found = true;
+            is_accepted = is_accepted || result.is_ok();
             refused = result.err().or(refused);
             self.effects.extend(subscription.take_effects());
         }

@@ -279,7 +279,8 @@ impl Engine {
     }
 
     pub(super) fn pushes_tick(&mut self, now: Now) {
-        let (fetch, patches) = (&self.fetch, &self.patches);
+        let fetch = &self.fetch;
+        let patches = &self.patches;
         let is_being_made =
             |file: &Digest| patches.active(file).is_some_and(|step| fetch.is_complete(&step.patch.sha256));
         self.pushes.incoming.tick(&|file| received_bytes(fetch, file), &is_being_made, now);

@@ -108,7 +108,9 @@ impl Engine {
     fn for_last_stage(&self, view: &CatalogView, now: Now) -> Vec<Arc<Release>> {
         let mirrors = self.subscriptions.iter().filter(|subscription| subscription.spec.directory.is_none());
         let releases = mirrors.filter_map(|mirror| {
-            let (spec, own, labels) = (&mirror.spec, &mirror.wanted()?.id.version, Labels::new());
+            let spec = &mirror.spec;
+            let own = &mirror.wanted()?.id.version;
+            let labels = Labels::new();
             let last = PlanInput::new(&spec.product, &spec.channel, spec.platform(&self.config.platform), &labels);
             let plan = plan(Some(view), &last, now.wall);
             plan.offered.filter(|release| plan.verdict == PlanVerdict::Install && release.id.version < *own)
@@ -153,7 +155,8 @@ impl Engine {
         if self.is_synced {
             return None;
         }
-        let (claims, own) = (self.peers.claimed_versions(self.woke_ms), self.versions());
+        let claims = self.peers.claimed_versions(self.woke_ms);
+        let own = self.versions();
         let timeout_ms = match () {
             // A node without metadata cannot act on any that is outdated.
             () if own.timestamp == 0 => 0,
@@ -171,15 +174,18 @@ impl Engine {
     fn plan_all(&mut self, view: Option<&CatalogView>, now: Now) -> Vec<Arc<Release>> {
         let mut prefetch = Vec::new();
         let takes_turns = view.is_some_and(|view| self.update_groups(view, now));
-        let (has_neighbour, entitlement) = (self.has_neighbour(), self.own_entitlement());
-        let (turn_denial, metadata_deadline_ms) = (self.own_turn(now).err(), self.metadata_deadline_ms(now));
+        let has_neighbour = self.has_neighbour();
+        let entitlement = self.own_entitlement();
+        let turn_denial = self.own_turn(now).err();
+        let metadata_deadline_ms = self.metadata_deadline_ms(now);
         let context = PlanContext {
             turn_denial: turn_denial.as_deref(),
             metadata_deadline_ms,
             ..self.config.plan_context(view, &self.windows, now)
         };
         for subscription in &mut self.subscriptions {
-            (subscription.takes_turns, subscription.has_neighbour) = (takes_turns, has_neighbour);
+            subscription.takes_turns = takes_turns;
+            subscription.has_neighbour = has_neighbour;
             let is_stored = subscription.installed_artifact().is_some_and(|artifact| self.fetch.is_complete(artifact));
             let plan = subscription.next_plan(&context, is_stored);
             let patch = match (&plan.action, view) {
@@ -193,7 +199,9 @@ impl Engine {
                 ),
                 _ => None,
             };
-            prefetch.extend(plan.offered.clone().filter(|_| plan.may_fetch_ahead()));
+            if plan.may_fetch_ahead() {
+                prefetch.extend(plan.offered.clone());
+            }
             subscription.carry_out(plan, || transaction_id(self.rng.random()), patch, now);
             self.effects.extend(subscription.take_effects());
         }
@@ -202,7 +210,8 @@ impl Engine {
 
     fn ensure_download(&mut self, download: &DownloadTarget, now: Now) {
         let id = download.sha256;
-        let (held, known) = (self.fetch.is_complete(&id), self.fetch.contains(&id));
+        let held = self.fetch.is_complete(&id);
+        let known = self.fetch.contains(&id);
         match self.wanted.want(download, held, known, now.mono_ms) {
             DownloadAction::RequestManifest(file) => self.requests.add(file, None),
             DownloadAction::Open(manifest) => self.open(&manifest),
@@ -223,7 +232,9 @@ impl EngineConfig {
         windows: &'a OwnWindows,
         now: Now,
     ) -> PlanContext<'a> {
-        let (platform, labels, node_id) = (&self.platform, &self.settings.labels, self.me.as_bytes());
+        let platform = &self.platform;
+        let labels = &self.settings.labels;
+        let node_id = self.me.as_bytes();
         PlanContext { view, platform, labels, node_id, windows, turn_denial: None, metadata_deadline_ms: None, now }
     }
 }

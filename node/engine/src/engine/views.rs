@@ -117,7 +117,7 @@ impl Engine {
 
     /// A message with the addresses and the error of the last failed dial; `None` while any peer is connected.
     pub fn dial_error(&self) -> Option<&str> {
-        self.dial_error.as_deref().filter(|_| self.connected_peers() == 0)
+        if self.connected_peers() == 0 { self.dial_error.as_deref() } else { None }
     }
 
     /// Peers with a session whose hello was accepted.

@@ -112,7 +112,8 @@ impl<B: Clone> LeaderElection<B> {
             TakeoverPolicy::Standby { timeout_ms } => is_own || now.mono_ms.saturating_sub(since_ms) >= timeout_ms,
             TakeoverPolicy::Forced => true,
         };
-        match (claim.filter(|_| may_claim), self.next_poll_ms(now), &self.newest) {
+        let claim = if may_claim { claim } else { None };
+        match (claim, self.next_poll_ms(now), &self.newest) {
             (Some(claim), ..) => ElectionStep::Claim(claim),
             (None, Some(at_ms), _) => ElectionStep::ReadAt(at_ms),
             (None, None, Some(newest)) => ElectionStep::Yield(newest.contents.clone()),

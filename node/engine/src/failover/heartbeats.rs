@@ -64,15 +64,18 @@ impl HeartbeatMonitor {
 
     /// Handles a poll that found these heartbeats.
     pub fn on_poll(&mut self, found: Vec<SeedHeartbeat>, now: Now) -> Vec<SilenceAction> {
-        let (before, mut actions) = (std::mem::take(&mut self.0), Vec::new());
+        let before = std::mem::take(&mut self.0);
+        let mut actions = Vec::new();
         for heartbeat in found {
             let same = before.iter().find(|seed| seed.name == heartbeat.name && seed.heard_at == heartbeat.at);
             let since_ms = same.and_then(|seed| seed.unchanged_since_ms).unwrap_or(now.mono_ms);
-            let (was_silent, age_s) = (same.is_some_and(|seed| seed.silent), now.wall.seconds_since(heartbeat.at));
+            let was_silent = same.is_some_and(|seed| seed.silent);
+            let age_s = now.wall.seconds_since(heartbeat.at);
             let has_timed_out = now.mono_ms.saturating_sub(since_ms) >= SILENCE_TIMEOUT_MS;
             // The age shows a seed that died before this one started.
             let silent = was_silent || has_timed_out || (same.is_none() && age_s > MAX_CLOCK_SKEW_S);
-            let (name, unchanged_since_ms) = (heartbeat.name.clone(), Some(since_ms));
+            let name = heartbeat.name.clone();
+            let unchanged_since_ms = Some(since_ms);
             self.0.push(WatchedSeed { name, heard_at: heartbeat.at, silent, unchanged_since_ms });
             if silent && !was_silent {
                 actions.push(SilenceAction::Alarm(heartbeat));

@@ -179,7 +179,8 @@ impl<S: Clone, W> BucketLease<S, W> {
         if self.status() == LeaseStatus::Unconfirmed && versions >= self.stamp.versions {
             let position = self.stamp.position.map(|position| position.next_term(now));
             self.stamp = BackupStamp { versions, position, is_unconfirmed: false, ..self.stamp };
-            (self.set, self.due_ms) = (set, now.mono_ms);
+            self.set = set;
+            self.due_ms = now.mono_ms;
         }
     }
 
@@ -250,12 +251,17 @@ impl<S: Clone, W> BucketLease<S, W> {
     fn succeed(&mut self, etag: String) {
         let Some(OpenWrite { stamp, sent, renewals }) = self.open.take() else { return };
         if let Some(commit) = self.commit.take_if(|commit| commit.versions == stamp.versions) {
-            (self.stamp.versions, self.set) = (commit.versions, commit.set);
+            self.stamp.versions = commit.versions;
+            self.set = commit.set;
             self.results.push((commit.waiter, Ok(())));
         }
         self.results.extend(self.renewals.drain(..renewals).map(|waiter| (waiter, Ok(()))));
-        (self.written, self.etag, self.due_ms) = ((stamp, sent), Some(etag), sent.mono_ms + self.heartbeat_ms);
-        (self.attempts, self.is_repair, self.trouble) = (0, false, None);
+        self.written = (stamp, sent);
+        self.etag = Some(etag);
+        self.due_ms = sent.mono_ms + self.heartbeat_ms;
+        self.attempts = 0;
+        self.is_repair = false;
+        self.trouble = None;
     }
 
     fn back_off(&mut self, failure: Option<BucketFailure>, now: Now) {

@@ -88,14 +88,16 @@ impl OfferResults<'_> {
     /// The cohorts whose failure rates count: the machines of each build, those of each ticket, those that joined before
     /// the release, and the customers' tickets. Invented machines thus dilute no other cohort's failure rate.
     fn cohorts(&self) -> Vec<CohortResults> {
-        let (open, is_under_way) = (self.open(), self.is_under_way());
+        let open = self.open();
+        let is_under_way = self.is_under_way();
         let is_failure =
             |progress: MachineProgress| progress.is_failure() || is_under_way && progress == MachineProgress::Unhealthy;
         let cohort = |is_member: &dyn Fn(OfferShare) -> bool| {
             let count = |is_counted: &dyn Fn(MachineProgress) -> bool| {
                 self.tally.count(|share| share.is_reached(open) && is_member(share) && is_counted(share.progress))
             };
-            let (failed, ended) = (count(&is_failure), count(&MachineProgress::has_ended));
+            let failed = count(&is_failure);
+            let ended = count(&MachineProgress::has_ended);
             CohortResults { failed, ended, machines: count(&|_| true) }
         };
         // One machine does not halt the first release, because it may just be set up wrongly.
@@ -152,8 +154,10 @@ impl OfferResults<'_> {
                 self.offer.version
             ));
         }
-        let (limit, CohortResults { failed, ended, .. }) =
-            self.reached_limit(|cohort| cohort.machines).filter(|_| !self.is_proven())?;
+        let (limit, CohortResults { failed, ended, .. }) = self.reached_limit(|cohort| cohort.machines)?;
+        if self.is_proven() {
+            return None;
+        }
         let rule = if limit == FAILED_EVERYWHERE {
             "that always halts a rollout".to_owned()
         } else {
@@ -193,7 +197,9 @@ impl OfferResults<'_> {
 
     /// The state of the rollout.
     pub fn condition(&self) -> OfferCondition {
-        let (policy, offer, open) = (self.policy, self.offer, self.open());
+        let policy = self.policy;
+        let offer = self.offer;
+        let open = self.open();
         match policy.due_at(offer, open) {
             _ if policy.yanked.contains(&offer.version) => OfferCondition::Yanked,
             _ if offer.halt_reason.is_some() => OfferCondition::Halted,
@@ -214,9 +220,12 @@ impl OfferResults<'_> {
         let is_first = self.open() == 1 && self.offer.passed_at.is_none() && !self.policy.advances_by_clock();
         // A superseded release needs no further canary.
         let is_newest = self.policy.newest_version() == Some(&self.offer.version);
-        self.offer.stages.first()?.to.percent().filter(|_| is_first && is_newest)?;
-        let (machines, is_idle) =
-            (self.in_stage(|_| true), |share: OfferShare| share.progress <= MachineProgress::Deferred);
+        if !is_first || !is_newest {
+            return None;
+        }
+        self.offer.stages.first()?.to.percent()?;
+        let machines = self.in_stage(|_| true);
+        let is_idle = |share: OfferShare| share.progress <= MachineProgress::Deferred;
         let has_canary =
             machines >= ENOUGH_CANARIES || self.in_stage(|share| share.is_connected || !is_idle(share)) > 0;
         let is_candidate = |share: OfferShare| !share.is_in(0) && (share.is_connected || machines == 0);
@@ -234,7 +243,8 @@ pub(crate) fn progress(
     now: UtcTime,
 ) -> Option<RolloutProgress> {
     let basis = &count.rules.as_ref()?.policy;
-    let (mut next, mut changes) = (ChannelPolicy::clone(basis), Vec::new());
+    let mut next = ChannelPolicy::clone(basis);
+    let mut changes = Vec::new();
     next.catch_up(now);
     // When the last machine has gone, the clock must not open the stages that have waited for it.
     let is_under_way = |offer: &Offer| next.is_active(offer) && !next.is_good(offer, now);
@@ -245,7 +255,8 @@ pub(crate) fn progress(
     for (index, tally) in count.offers.iter().enumerate() {
         let results = OfferResults { policy: &next, offer: &next.offers[index], tally, now };
         let mut offer = results.offer.clone();
-        let (version, open) = (&results.offer.version, offer.open);
+        let version = &results.offer.version;
+        let open = offer.open;
         if !next.is_active(&offer) {
             continue;
         }

@@ -171,8 +171,9 @@ impl FleetCounters {
         let offers =
             rules.iter().flat_map(|rules| (0..rules.policy.offers.len()).map(|index| rules.share(index, machine, now)));
         let offers = offers.collect();
-        let installed = record.last.as_ref().filter(|_| status.state == MachineState::Current).map(|last| last.at);
-        let reason = status.reason.filter(|_| status.state <= MachineState::Blocked).map(str::to_owned);
+        let installed =
+            if status.state == MachineState::Current { record.last.as_ref().map(|last| last.at) } else { None };
+        let reason = if status.state <= MachineState::Blocked { status.reason.map(str::to_owned) } else { None };
         let runs = record.runs.clone();
         let group = StatusGroup { state: status.state, gate: status.gate, reason, opens_at: status.opens_at, runs };
         // Machines with the same status share one allocation.

@@ -74,14 +74,16 @@ impl DeviceRegistry {
             return None;
         }
         let record = self.0.entry(device.clone()).or_default();
-        let (at, text) = (UtcTime::from_unix(0), truncate_message(text));
+        let at = UtcTime::from_unix(0);
+        let text = truncate_message(text);
         let last =
             InstallReport { number: 0, version: version.clone(), artifact: *artifact, outcome: *outcome, at, text };
         let is_repeated = |before: &InstallReport| before.version == *version && before.is_same(&last);
         if record.is_done_with(version) || record.last.as_ref().is_some_and(is_repeated) {
             return None;
         }
-        (record.seen, record.last) = (Some(now), Some(last));
+        record.seen = Some(now);
+        record.last = Some(last);
         if *outcome != InstallOutcome::Began {
             if record.ended.len() >= MAX_ENDED_INSTALLS {
                 record.ended.remove(0);
@@ -138,7 +140,8 @@ mod tests {
             name: name.to_owned(),
         };
         // An image can be published again.
-        let (version, artifact) = (Version::new(release, 0, 0), Digest::of(b"image"));
+        let version = Version::new(release, 0, 0);
+        let artifact = Digest::of(b"image");
         DeviceReport { device, version, artifact, outcome, text: String::new() }
     }
 

@@ -115,7 +115,8 @@ impl PolicyChange<'_> {
         record: &ProductRecord,
         presence: MachinePresence,
     ) -> Option<MachineEffect> {
-        let (after, runs) = (self.after, record.runs.as_ref());
+        let after = self.after;
+        let runs = record.runs.as_ref();
         let began = record.last.as_ref().filter(|last| last.outcome == InstallOutcome::Began).map(|last| &last.version);
         let is_yanked = |version: &Version| after.yanked.contains(version) && !before.yanked.contains(version);
         let is_rollback = after.is_rolled_back() && (after.recalled != before.recalled || after.pause != before.pause);
@@ -151,7 +152,7 @@ impl PolicyChange<'_> {
             let mut builds = self.view.releases_with(last.artifact).map(|build| &build.id);
             builds.find(|id| id.product == *product && id.version == last.version).map(|id| &id.platform)
         };
-        let own = node.status.platform.as_ref().filter(|_| !record.is_for_devices);
+        let own = if record.is_for_devices { None } else { node.status.platform.as_ref() };
         let Some(platform) = own.or_else(reported) else { return true };
         let offers = self.after.offers.iter().filter(|offer| self.after.is_active(offer));
         let mut builds = offers.filter_map(|offer| self.view.release(product, &offer.version, platform));

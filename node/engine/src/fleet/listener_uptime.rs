@@ -17,7 +17,8 @@ impl ListenerUptime {
     pub(crate) fn update(&mut self, has_sessions: bool, now: Now) {
         let is_continuous = self.last.is_some_and(|last| now.is_continuous(last));
         self.last = Some(now);
-        self.since = match self.since.filter(|_| is_continuous) {
+        let since = if is_continuous { self.since } else { None };
+        self.since = match since {
             _ if !has_sessions => None,
             Some(since) => Some(since),
             None => Some(now.wall),

@@ -105,7 +105,7 @@ impl<'a> MachineStatus<&'a str> {
         Self {
             gate: Some(gate),
             // A full disk is checked again at that time, but that does not open the gate.
-            opens_at: closed.opens_at.filter(|_| is_waiting),
+            opens_at: if is_waiting { closed.opens_at } else { None },
             opened_by: Some(opened_by),
             ..Self::new(if is_waiting { MachineState::Waiting } else { MachineState::Blocked }, &closed.reason)
         }
@@ -138,7 +138,8 @@ pub fn machine_status<'a>(
     presence: MachinePresence,
     now: UtcTime,
 ) -> MachineStatus<&'a str> {
-    let (record, target) = (node.product(followed), policy.and_then(target_of));
+    let record = node.product(followed);
+    let target = policy.and_then(target_of);
     let runs = record.and_then(|record| record.runs.as_ref());
     if presence == MachinePresence::Gone {
         return MachineStatus::new(MachineState::Gone, "");
@@ -246,7 +247,8 @@ mod tests {
         });
         let mut node = NodeRecord::new(at);
         let results = last.iter().filter_map(InstallResult::of).map(|result| InstallResult { at: Some(at), ..result });
-        let (runs, results) = (Some(Version::new(1, runs, 0)), results.collect());
+        let runs = Some(Version::new(1, runs, 0));
+        let results = results.collect();
         node.products = [(app(), ProductRecord { runs, last, results, ..ProductRecord::default() })].into();
         node.status.closed.extend(gate.map(|gate| ClosedGate {
             product: app().0,
@@ -304,7 +306,9 @@ mod tests {
 
     #[test]
     fn a_gate_that_the_seed_has_since_opened_is_ignored() {
-        let (open, mut halted, mut for_nobody) = (open(), open(), staged());
+        let mut halted = open();
+        let open = open();
+        let mut for_nobody = staged();
         halted.offers[0].halt_reason = Some(String::new());
         for_nobody.offers[0].stages.clear();
         let yanked = ChannelPolicy { yanked: [Version::new(1, 2, 0)].into(), ..open.clone() };

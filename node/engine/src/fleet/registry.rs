@@ -106,7 +106,8 @@ fn has_left(node: &NodeRecord, now: UtcTime) -> bool {
 /// Combines the results that a machine reports in `record` with those that the seed has `known`. A machine with 0.1.0
 /// reports only its last attempt. Successes stay while their release is offered.
 fn merge_results(record: &mut ProductRecord, known: &[InstallResult], policy: Option<&ChannelPolicy>, now: UtcTime) {
-    let (mut results, last) = (known.to_vec(), record.last.as_ref());
+    let mut results = known.to_vec();
+    let last = record.last.as_ref();
     // A failure stays, or it would count as new if its release is offered again.
     let is_needed = |result: &InstallResult| {
         result.has_failed || policy.is_none_or(|policy| policy.offer(&result.version).is_some())
@@ -118,7 +119,7 @@ fn merge_results(record: &mut ProductRecord, known: &[InstallResult], policy: Op
         }
         if results.iter().all(|other| !other.is_same(&result)) {
             let report = last.filter(|last| InstallResult::of(last).is_some_and(|last| last.is_same(&result)));
-            let reason = report.filter(|_| result.has_failed).map(|report| report.text.as_str().into());
+            let reason = if result.has_failed { report.map(|report| report.text.as_str().into()) } else { None };
             InstallResult { at: Some(report.map_or(now, |report| report.at)), reason, ..result }
                 .record_in(&mut results);
         }
@@ -275,7 +276,9 @@ impl NodeRegistry {
         let products: Box<[_]> = std::mem::take(&mut status.products).into_iter().collect();
         let is_excused = node.is_excused && products.iter().any(|(_, record)| record.unhealthy.is_some());
         if node.status != status || node.products != products || node.is_excused != is_excused {
-            (node.status, node.products, node.is_excused) = (status, products, is_excused);
+            node.status = status;
+            node.products = products;
+            node.is_excused = is_excused;
             self.dirty.add(peer);
             self.limit_outputs(peer);
         }
@@ -342,7 +345,8 @@ impl NodeRegistry {
         if self.oldest_seen.is_some_and(|seen| !is_gone(seen)) {
             return Vec::new();
         }
-        let (mut missing, mut oldest_seen) = (Vec::new(), now);
+        let mut missing = Vec::new();
+        let mut oldest_seen = now;
         for (peer, node) in self.nodes.iter_mut().filter(|(_, node)| !node.is_missed && is_resident(node)) {
             if is_gone(node.last_seen) {
                 node.is_missed = true;
@@ -369,7 +373,7 @@ impl NodeRegistry {
         let batch = self.nodes.range((next, Bound::Unbounded)).take(RECOUNT_BATCH).map(|(peer, _)| peer.clone());
         let batch: Vec<PeerId> = batch.collect();
         // Wrap around after the last node.
-        self.cursor = batch.last().filter(|_| batch.len() == RECOUNT_BATCH).cloned();
+        self.cursor = if batch.len() == RECOUNT_BATCH { batch.last().cloned() } else { None };
         uncounted.extend(batch);
         uncounted
     }

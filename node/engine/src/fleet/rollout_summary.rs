@@ -103,7 +103,7 @@ pub struct StageCounts {
 impl RolloutSummary {
     /// `count` holds the machines that this node knows: all at a seed, and elsewhere only the node itself.
     pub fn new(policy: &ChannelPolicy, count: Option<&ChannelCount>, is_seed: bool, now: UtcTime) -> Self {
-        let tally = |index: usize| count.and_then(|count| count.offers.get(index)).filter(|_| is_seed);
+        let tally = |index: usize| if is_seed { count.and_then(|count| count.offers.get(index)) } else { None };
         let offers = policy.offers.iter().enumerate().rev();
         let offers: Vec<_> = offers.map(|(index, offer)| OfferSummary::new(policy, offer, tally(index), now)).collect();
         let good = offers.iter().find(|offer| offer.condition == OfferCondition::Good);
@@ -154,7 +154,8 @@ impl OfferSummary {
             OfferCondition::NoCanary if tally.is_none() => OfferCondition::AwaitsSuccess,
             condition => condition,
         };
-        let (open, is_running) = (results.open(), policy.pause.is_none() && policy.is_active(offer));
+        let open = results.open();
+        let is_running = policy.pause.is_none() && policy.is_active(offer);
         let has_passed = offer.passed_at.is_some() && open == offer.open && offer.halt_reason.is_none();
         let stages = offer.stages.iter().enumerate().map(|(index, stage)| StageSummary {
             to: stage.to.clone(),
@@ -164,9 +165,11 @@ impl OfferSummary {
                 _ => StageState::Open,
             },
             delay_s: stage.delay_s,
-            opens_at: policy
-                .due_at(offer, index)
-                .filter(|_| index >= open && is_running && condition != OfferCondition::Failing),
+            opens_at: if index >= open && is_running && condition != OfferCondition::Failing {
+                policy.due_at(offer, index)
+            } else {
+                None
+            },
             counts: tally.map(|tally| StageCounts::new(tally, index)),
         });
         let text = condition_text(&results, condition);
@@ -188,7 +191,8 @@ impl StageCounts {
 }
 
 fn condition_text(results: &OfferResults<'_>, condition: OfferCondition) -> String {
-    let (offer, open) = (results.offer, results.open());
+    let offer = results.offer;
+    let open = results.open();
     match condition {
         OfferCondition::Yanked => "yanked: no further machine installs it".to_owned(),
         OfferCondition::Halted => format!("halted: {}", offer.halt_reason.as_deref().unwrap_or_default()),
@@ -260,7 +264,8 @@ mod tests {
         policy.offers[1].passed_at = Some(NOW);
         let count = fleet(&[(0, Succeeded, 2), (0, Installing, 1), (1, Awaited, 4), (2, Awaited, 30)]);
         let summary = RolloutSummary::new(&policy, Some(&count), true, NOW);
-        let (offer, until) = (&summary.offers[0], NOW.plus_seconds(3_600));
+        let offer = &summary.offers[0];
+        let until = NOW.plus_seconds(3_600);
         assert_eq!((&offer.version, offer.condition), (&v(1), OfferCondition::Soaking { until }));
         let stages: Vec<_> = offer.stages.iter().map(|stage| (stage.state, stage.opens_at)).collect();
         assert_eq!(stages, [(StageState::Passed, None), (StageState::Closed, Some(until)), (StageState::Closed, None)]);
@@ -270,7 +275,8 @@ mod tests {
 
     #[test]
     fn a_peer_shows_the_stages_without_counts_and_takes_none_for_empty() {
-        let (policy, own) = (channel("ring=lab@now,100@+1h"), fleet(&[(1, MachineProgress::Awaited, 1)]));
+        let policy = channel("ring=lab@now,100@+1h");
+        let own = fleet(&[(1, MachineProgress::Awaited, 1)]);
         let at_seed = RolloutSummary::new(&policy, Some(&own), true, NOW);
         assert_eq!((at_seed.health, at_seed.offers[0].condition), (ChannelHealth::Stalled, OfferCondition::NoCanary));
         let at_peer = RolloutSummary::new(&policy, Some(&own), false, NOW);

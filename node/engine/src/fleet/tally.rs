@@ -238,7 +238,8 @@ impl ChannelRules {
     /// The build of the offer with this `index` that a machine takes, with its index among the builds.
     fn build_for(&self, index: usize, node: &NodeRecord, record: &ProductRecord) -> Option<(usize, &Release)> {
         let builds = || self.builds[index].iter().map(AsRef::as_ref).enumerate();
-        let Some(platform) = node.status.platform.as_ref().filter(|_| !record.is_for_devices) else {
+        let own = if record.is_for_devices { None } else { node.status.platform.as_ref() };
+        let Some(platform) = own else {
             let reported = record.last.as_ref().map(|last| last.artifact);
             return builds().find(|(_, build)| Some(build.artifact) == reported).or_else(|| builds().next());
         };
@@ -254,7 +255,8 @@ impl ChannelRules {
 
     /// A machine's share in the offer with this `index`; `None` if it has no result, and none is expected.
     pub(crate) fn share(&self, index: usize, machine: ChannelFollower<'_>, now: UtcTime) -> Option<OfferShare> {
-        let (node, offer) = (machine.node, &self.policy.offers[index]);
+        let node = machine.node;
+        let offer = &self.policy.offers[index];
         let record = node.product(machine.followed)?;
         let (build_index, build) = self.build_for(index, node, record)?;
         let progress = self.progress(offer, build, record, machine, now)?;
@@ -304,7 +306,8 @@ impl ChannelRules {
         };
         let began =
             record.last.as_ref().filter(|last| last.outcome == InstallOutcome::Began && is_on_the_way(&last.version));
-        let success = match record.unhealthy.as_ref().filter(|_| runs == Some(&offer.version)) {
+        let fault = if runs == Some(&offer.version) { record.unhealthy.as_ref() } else { None };
+        let success = match fault {
             Some(fault) if is_forgiven(offer, fault.since) => MachineProgress::Forgiven,
             Some(_) => MachineProgress::Unhealthy,
             None => MachineProgress::Succeeded,

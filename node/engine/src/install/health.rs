@@ -84,13 +84,15 @@ impl HealthTracker {
         match &result.failure {
             _ if !is_probe && !is_crash => {}
             None => {
-                (self.successes, self.failures) = (self.successes.saturating_add(1), 0);
+                self.successes = self.successes.saturating_add(1);
+                self.failures = 0;
                 if self.successes >= self.policy.successes {
                     self.status = HealthStatus::Healthy;
                 }
             }
             Some(reason) => {
-                (self.successes, self.failures) = (0, self.failures.saturating_add(1));
+                self.successes = 0;
+                self.failures = self.failures.saturating_add(1);
                 if is_crash || was_healthy && self.failures >= self.policy.failures {
                     self.status = HealthStatus::Unhealthy(reason.clone());
                 }
@@ -137,7 +139,8 @@ impl HealthTracker {
         let number = self.last_request.map_or(1, |(last, _)| last.number.wrapping_add(1));
         let wants_log = !matches!(self.status, HealthStatus::Unhealthy(_));
         let request = CheckRequest { number, is_probe, restarts: self.restarts, wants_log };
-        (self.last_request, self.is_pending) = (Some((request, now_ms)), true);
+        self.last_request = Some((request, now_ms));
+        self.is_pending = true;
         self.probed_ms = if is_probe { Some(now_ms) } else { self.probed_ms };
         Some(request)
     }

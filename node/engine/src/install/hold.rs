@@ -29,7 +29,10 @@ impl Holds {
     /// A version as its hold names it: an operator may leave out the build metadata, or add it.
     pub(super) fn spelled(&self, version: &Version) -> Version {
         let is_alike = |held: &&Version| may_name(held, version) || may_name(version, held);
-        self.versions.keys().find(is_alike).filter(|_| !self.versions.contains_key(version)).unwrap_or(version).clone()
+        if self.versions.contains_key(version) {
+            return version.clone();
+        }
+        self.versions.keys().find(is_alike).unwrap_or(version).clone()
     }
 
     /// Holds `version`, or everything. False where nothing changed.

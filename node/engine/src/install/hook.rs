@@ -51,8 +51,10 @@ impl Subscription {
             Some(_) => waited_ms >= HOOK_INTERVAL_MS,
         };
         if is_due {
-            (poll.is_running, poll.at_ms) = (true, now.mono_ms);
-            let (transaction, release_dir) = (transaction.clone(), to.release_dir.clone());
+            poll.is_running = true;
+            poll.at_ms = now.mono_ms;
+            let transaction = transaction.clone();
+            let release_dir = to.release_dir.clone();
             self.install(InstallEffect::RunHook { transaction, release_dir, hook, context });
         }
     }

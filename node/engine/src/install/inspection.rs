@@ -27,11 +27,15 @@ pub(super) struct InspectionState {
 impl Subscription {
     /// Has the installed tree inspected, if that is due.
     pub(crate) fn inspect(&mut self, now_ms: u64) {
-        let Some(installed) = self.installed.as_ref().filter(|_| self.spec.directory.is_some()) else { return };
+        let Some(installed) = self.installed.as_ref() else { return };
+        if self.spec.directory.is_none() {
+            return;
+        }
         if self.inspection.is_running || now_ms < self.inspection.due_ms || self.is_busy() || self.is_repairing() {
             return;
         }
-        let (release_dir, settings) = (installed.release_dir.clone(), Box::new(self.settings.clone()));
+        let release_dir = installed.release_dir.clone();
+        let settings = Box::new(self.settings.clone());
         self.inspection.is_running = true;
         self.install(InstallEffect::Inspect { release_dir, settings });
     }
@@ -51,7 +55,9 @@ impl Subscription {
         let Some(installed) = self.installed.clone().filter(|installed| installed.release_dir == release_dir) else {
             return;
         };
-        if let Some(disk) = found.disk.as_ref().filter(|_| !self.is_busy()) {
+        if let Some(disk) = found.disk.as_ref()
+            && !self.is_busy()
+        {
             // While the node runs it only reports an ended program: one that must be kept up belongs in a unit.
             if self.program == ProgramState::Unchecked && disk.is_at(&installed) {
                 let has_ended = disk.program == Some(ProgramFault::Ended);
@@ -71,7 +77,9 @@ impl Subscription {
         let found = &self.inspection.found;
         let has_more =
             found.changed.is_some() && before.changed.is_none() || found.foreign.is_some() && before.foreign.is_none();
-        if let Some(text) = self.left_behind().filter(|_| is_new || has_more) {
+        if (is_new || has_more)
+            && let Some(text) = self.left_behind()
+        {
             self.emit(EventKind::FilesLeftBehind, installed.version, text);
         }
     }
@@ -88,7 +96,10 @@ impl Subscription {
 
     /// The problem that the last inspection has found with the program of the installed release.
     pub fn program_fault(&self) -> Option<&ProgramFault> {
-        self.findings().filter(|_| !self.is_busy())?.disk.as_ref()?.program.as_ref()
+        if self.is_busy() {
+            return None;
+        }
+        self.findings()?.disk.as_ref()?.program.as_ref()
     }
 
     /// Forgets the findings that a start makes obsolete. The next inspection may be far off.
@@ -106,7 +117,8 @@ impl Subscription {
             (None, Some(foreign)) => format!("added {foreign}"),
             (None, None) => return None,
         };
-        let (product, version) = (&self.spec.product, &self.installed.as_ref()?.version);
+        let product = &self.spec.product;
+        let version = &self.installed.as_ref()?.version;
         Some(format!(
             "{product} {version}: since the install, a program or a person {what}. The next update leaves that behind; name in \
              `shared` of the subscription what {product} still needs"

@@ -36,12 +36,14 @@ impl Subscription {
     /// The last install and the results, as the seed is told. An install has succeeded only once the machine is back in
     /// service, so that no stage opens while `after-healthy` can still fail.
     pub(crate) fn reported_installs(&self) -> (Option<InstallReport>, Vec<InstallResult>) {
-        let (mut last, mut results) = (self.last.clone(), self.results.clone());
+        let mut last = self.last.clone();
+        let mut results = self.results.clone();
         if let Some(last) =
             last.as_mut().filter(|last| last.outcome == InstallOutcome::Installed && self.is_returning())
         {
             results.retain(|result| result.version != last.version);
-            (last.outcome, last.text) = (InstallOutcome::Began, String::new());
+            last.outcome = InstallOutcome::Began;
+            last.text = String::new();
         }
         (last, results)
     }
@@ -49,7 +51,8 @@ impl Subscription {
     /// Begins to monitor the running release. `health` continues the checks of its probation.
     pub(super) fn begin_monitor(&mut self, health: Option<HealthTracker>, is_own_start: bool, now_ms: u64) {
         // A node that runs needs no check of itself.
-        let policy = self.settings.health.clone().filter(|_| self.settings.starter() != Some(&StartMethod::Node));
+        let policy =
+            if self.settings.starter() == Some(&StartMethod::Node) { None } else { self.settings.health.clone() };
         let Some((release, policy)) = self.running().cloned().zip(policy) else {
             self.is_out_of_service = false;
             return;
@@ -90,7 +93,8 @@ impl Subscription {
         let interval_ms = if is_settled { health.policy.monitor_interval_ms } else { health.policy.interval_ms };
         let has_changed = health.status != before;
         if let Some(request) = health.next_check(interval_ms, None, now_ms) {
-            let (transaction, settings) = (transaction.clone(), Box::new(self.settings.clone()));
+            let transaction = transaction.clone();
+            let settings = Box::new(self.settings.clone());
             let context = HookContext::of(&self.spec.product, release, self.previous.as_ref());
             self.install(InstallEffect::Check { transaction, request, settings, context, is_first: false });
         }
@@ -120,7 +124,8 @@ impl Subscription {
             }
             HealthStatus::Healthy if self.is_out_of_service && self.settings.steps.is_some() => {
                 *is_step_pending = true;
-                let (transaction, release) = (transaction.clone(), release.clone());
+                let transaction = transaction.clone();
+                let release = release.clone();
                 let context = HookContext::of(&self.spec.product, &release, self.previous.as_ref());
                 self.run_step(transaction, ReleaseStep::AfterHealthy, &release, context);
             }
@@ -141,10 +146,12 @@ impl Subscription {
 
     /// Records a fault of the running release. The first one stands, so that a lasting fault is reported once.
     pub(super) fn set_unhealthy(&mut self, reason: &str, output: String) {
-        let Some(version) = self.running().filter(|_| self.fault.is_none()).map(|running| running.version.clone())
-        else {
+        let Some(version) = self.running().map(|running| running.version.clone()) else {
             return;
         };
+        if self.fault.is_some() {
+            return;
+        }
         // The target of a rollback has not worked since the release that was left.
         let left = self.last.as_ref().filter(|last| self.is_out_of_service && last.version != version);
         let text = match left {

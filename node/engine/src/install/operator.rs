@@ -119,7 +119,13 @@ impl Subscription {
                 )));
             }
             // `--now` must not apply to a release that is published while the command runs.
-            _ => offers.last().copied().or(installed).filter(|_| request.is_immediate),
+            _ => {
+                if request.is_immediate {
+                    offers.last().copied().or(installed)
+                } else {
+                    None
+                }
+            }
         };
         let install = Some(InstallRequest { version: version.cloned(), is_immediate: request.is_immediate });
         self.request = Some(OperatorRequest { id, install, result: None });
@@ -210,7 +216,8 @@ impl Subscription {
 
     fn save_hold(&mut self, version: Option<Version>, reason: Option<String>, text: String) {
         let Some(directory) = self.spec.directory.clone() else { return };
-        let (kind, product) = (EventKind::HoldChanged, self.spec.product.clone());
+        let kind = EventKind::HoldChanged;
+        let product = self.spec.product.clone();
         let event = NodeEvent { kind, product: Some(product.clone()), version: version.clone(), peer: None, text };
         self.effects.extend([Effect::Hold(HoldChange { directory, product, version, reason }), Effect::Event(event)]);
     }

@@ -187,12 +187,16 @@ impl<'a> Planner<'a> {
     /// Plans the newest offer that has reached this node and is usable here. Without one, plans the newest offer that
     /// is not, to show the reason.
     fn choose_offer(&self) -> Plan {
-        let (installed, offers) = (self.input.installed, self.policy.map_or(&[][..], |policy| &policy.offers));
+        let installed = self.input.installed;
+        let offers = self.policy.map_or(&[][..], |policy| &policy.offers);
         let requested = self.input.request.and_then(|request| request.version.as_ref());
         let mut blocked = None;
         for offer in offers.iter().rev().filter(|offer| !self.is_yanked(&offer.version)) {
             let is_requested = requested.is_none_or(|version| *version == offer.version);
-            let Some(cause) = self.cause_of(offer).filter(|_| is_requested) else { continue };
+            if !is_requested {
+                continue;
+            }
+            let Some(cause) = self.cause_of(offer) else { continue };
             let plan = self.evaluate(&self.candidate(cause, Some(&offer.version)));
             if !plan.closed().any(|gate| gate.name.rules_out_offer()) {
                 return plan;
@@ -254,7 +258,8 @@ impl<'a> Planner<'a> {
     /// The release to install now: `target` if the installed version may step to it, else the newest that it may step
     /// to. Every newer version may step to at least as much, so the newest is never a dead end.
     fn step_towards(&self, target: &'a Arc<Release>) -> Option<&'a Arc<Release>> {
-        let (view, input) = (self.view?, self.input);
+        let view = self.view?;
+        let input = self.input;
         let is_in_reach = |release: &Release| {
             release.min_from.as_ref().zip(input.installed).is_none_or(|(min_from, installed)| installed >= min_from)
         };
@@ -287,7 +292,8 @@ impl<'a> Planner<'a> {
 
     /// Chooses the release that an operator wants back.
     fn choose_rollback(&self, request: &'a RollbackRequest) -> Result<&'a InstalledRelease, RollbackRefusal> {
-        let (product, current) = (self.input.product.clone(), &request.current);
+        let product = self.input.product.clone();
+        let current = &request.current;
         let mut others = request.kept.iter().filter(|other| *other != current);
         let to = match &request.to {
             // After a rollback, the previous release is the bad one.
@@ -307,7 +313,7 @@ impl<'a> Planner<'a> {
                 })?,
         };
         let plan = self.evaluate(&Candidate::new(InstallCause::OperatorRollback, Some(&to.version)));
-        let closed = plan.closed().next().filter(|_| !request.force);
+        let closed = if request.force { None } else { plan.closed().next() };
         closed.map_or(Ok(to), |gate| Err(RollbackRefusal::Gate(to.version.clone(), Box::new(gate.reason.clone()))))
     }
 
@@ -316,7 +322,7 @@ impl<'a> Planner<'a> {
         let gates: Vec<Gate> = GateName::ALL.into_iter().map(|name| self.gate(name, candidate)).collect();
         let closed = || gates.iter().filter(|gate| !gate.open);
         let is_closed = |name| closed().any(|gate| gate.name == name);
-        let release = candidate.next.or(candidate.target).filter(|_| !is_closed(GateName::Version));
+        let release = if is_closed(GateName::Version) { None } else { candidate.next.or(candidate.target) };
         let is_installed = candidate.version.is_some() && candidate.version == self.input.installed;
         let verdict = match candidate.cause {
             InstallCause::Update if is_installed || is_closed(GateName::Version) => PlanVerdict::UpToDate,

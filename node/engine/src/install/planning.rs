@@ -58,7 +58,8 @@ impl Subscription {
     }
 
     pub(super) fn plan_input<'a>(&'a self, context: &PlanContext<'a>) -> PlanInput<'a> {
-        let (spec, now) = (&self.spec, context.now);
+        let spec = &self.spec;
+        let now = context.now;
         // The turn and fresh metadata matter only at the moment of a change.
         let is_due = self.unpacked_since_ms().is_some() || self.assignment == Assignment::Unassigned;
         PlanInput {
@@ -80,8 +81,8 @@ impl Subscription {
             windows: spec.directory.as_ref().map(|_| context.windows),
             unpacking: self.unpacking(),
             hook_objection: self.hook_objection(now.wall),
-            turn_denial: context.turn_denial.filter(|_| is_due && self.takes_turns),
-            metadata_deadline: context.metadata_deadline_ms.filter(|_| is_due).map(|at_ms| now.wall_at(at_ms)),
+            turn_denial: if is_due && self.takes_turns { context.turn_denial } else { None },
+            metadata_deadline: if is_due { context.metadata_deadline_ms.map(|at_ms| now.wall_at(at_ms)) } else { None },
             ..PlanInput::new(&spec.product, &spec.channel, spec.platform(context.platform), context.labels)
         }
     }
@@ -183,7 +184,10 @@ impl Subscription {
 
     /// Switches to the unpacked release, unless a gate or a running predecessor holds it back.
     pub(super) fn switch_when_cleared(&mut self, waits_for: Option<&Gate>, now: Now) {
-        let Some(attempt) = self.attempt.as_ref().filter(|_| self.unpacked_since_ms().is_some()) else { return };
+        let Some(attempt) = self.attempt.as_ref() else { return };
+        if self.unpacked_since_ms().is_none() {
+            return;
+        }
         let version = attempt.to.version.clone();
         match (waits_for, self.predecessor.as_ref().filter(|old| !old.is_stopped)) {
             (Some(gate), _) => {

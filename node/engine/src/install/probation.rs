@@ -81,7 +81,8 @@ impl Probation {
     }
 
     fn verdict(&self) -> Option<ProbationStatus> {
-        let (health, policy) = (&self.health, &self.health.policy);
+        let health = &self.health;
+        let policy = &self.health.policy;
         let rows = u64::from(policy.successes) + u64::from(policy.failures);
         let round_ms = policy.interval_ms.saturating_add(policy.timeout_ms).saturating_add(WATCHDOG_MS);
         match &health.status {

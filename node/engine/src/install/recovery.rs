@@ -46,7 +46,7 @@ impl Subscription {
     /// Recovers a subscription when the node starts.
     pub(crate) fn restore(mut spec: SubscriptionSpec, found: Recovered, now_ms: u64) -> Self {
         let Recovered { journal, installed, previous, proven, quarantine, holds, disk, settings, is_assigned } = found;
-        let source_channel = journal.as_ref().and_then(|entry| entry.channel.clone()).filter(|_| is_assigned);
+        let source_channel = if is_assigned { journal.as_ref().and_then(|entry| entry.channel.clone()) } else { None };
         // The next reconciliation sets the assigned channel, unless the product is no longer assigned.
         spec.channel = source_channel.clone().unwrap_or(spec.channel);
         let is_suspended = journal.as_ref().is_some_and(|entry| entry.is_suspended);
@@ -87,7 +87,7 @@ impl Subscription {
             subscription.resume(&entry, &disk, now_ms);
         } else {
             // The launcher has put a newer package in the place of the installed release.
-            let package = subscription.settings.package_version.as_ref().filter(|_| disk.current.is_none());
+            let package = if disk.current.is_none() { subscription.settings.package_version.as_ref() } else { None };
             subscription.installed.take_if(|installed| Some(&installed.version) < package);
             subscription.follow_disk(None, &disk, now_ms);
         }
@@ -109,11 +109,12 @@ impl Subscription {
             InstallDirection::BackByOperator => InstallCause::OperatorRollback,
             InstallDirection::BackUntried => InstallCause::UntriedRollback,
         };
-        let (is_switched, failure) = (disk.is_at(&to), disk.launch_failure_of(&to));
+        let is_switched = disk.is_at(&to);
+        let failure = disk.launch_failure_of(&to);
         let is_expected = is_switched || entry.from.as_ref().is_some_and(|from| disk.is_at(from));
         let has_switched = matches!(entry.state, InstallState::Switched | InstallState::Probation);
         if disk.current_tree().is_some() && !is_switched && (has_switched || !is_expected && entry.from.is_some()) {
-            return self.follow_disk(Some(to).filter(|_| has_switched), disk, now_ms);
+            return self.follow_disk(if has_switched { Some(to) } else { None }, disk, now_ms);
         }
         // If starting the release means starting this node, the journal has counted the first start already.
         let is_running = disk.started_this_node && is_switched;
@@ -123,13 +124,14 @@ impl Subscription {
         let is_repeated = cause.is_rollback() || !is_switched;
         // A repeated switch counts the start itself.
         let counted = starts.saturating_sub(u32::from(is_repeated));
-        let (reason, irreversible_since) = (entry.reason.clone(), entry.irreversible_since.clone());
+        let reason = entry.reason.clone();
+        let irreversible_since = entry.irreversible_since.clone();
         let needs_neighbour = entry.needs_neighbour;
         self.attempt = Some(InstallAttempt { starts: counted, reason, irreversible_since, needs_neighbour, ..attempt });
         if is_switched && cause != InstallCause::Adoption {
             self.note_switched();
         }
-        self.unproven = Some(to).filter(|_| cause == InstallCause::Adoption);
+        self.unproven = if cause == InstallCause::Adoption { Some(to) } else { None };
         let is_unit = matches!(self.settings.starter(), Some(StartMethod::Units(_)));
         // systemd keeps a unit running by itself.
         let has_survived = entry.state == InstallState::Probation
@@ -147,7 +149,7 @@ impl Subscription {
         } else if is_repeated {
             self.switch(false, now_ms);
         } else if is_running || has_survived {
-            self.started(ProbationStart::Found(entry.remaining_ms.filter(|_| has_survived)), now_ms);
+            self.started(ProbationStart::Found(if has_survived { entry.remaining_ms } else { None }), now_ms);
         } else {
             self.start(now_ms);
         }
@@ -188,7 +190,9 @@ impl Subscription {
             return;
         }
         let to = proven.clone().unwrap_or(found);
-        (self.unproven, self.fault, self.monitor) = (Some(to.clone()), None, None);
+        self.unproven = Some(to.clone());
+        self.fault = None;
+        self.monitor = None;
         self.attempt = Some(InstallAttempt::new(transaction, InstallCause::Adoption, self.installed.clone(), to));
         if proven.is_some() { self.commit(now_ms) } else { self.started(ProbationStart::Found(None), now_ms) }
     }
@@ -196,7 +200,8 @@ impl Subscription {
     /// Completes the facts of an adopted release from the catalog. A tree with the version of another build is not
     /// from this repository, and does not count as installed.
     pub(super) fn identify_adopted(&mut self, view: &CatalogView, platform: &Platform) {
-        let (product, attempt) = (&self.spec.product, self.attempt.as_mut().map(|attempt| &mut attempt.to));
+        let product = &self.spec.product;
+        let attempt = self.attempt.as_mut().map(|attempt| &mut attempt.to);
         let trees = attempt.into_iter().chain(&mut self.installed).chain(&mut self.previous).chain(&mut self.unproven);
         for tree in trees.filter(|tree| tree.artifact == Digest::ZERO) {
             let mut builds = view.releases_of(product).iter().filter(|build| build.id.platform.runs_on(platform));

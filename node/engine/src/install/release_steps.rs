@@ -22,7 +22,8 @@ impl Subscription {
         release: &InstalledRelease,
         context: HookContext,
     ) {
-        let (release_dir, settings) = (release.release_dir.clone(), Box::new(self.settings.clone()));
+        let release_dir = release.release_dir.clone();
+        let settings = Box::new(self.settings.clone());
         self.install(InstallEffect::RunStep { transaction, step, release_dir, settings, context });
     }
 
@@ -34,10 +35,19 @@ impl Subscription {
             // A release on probation is not in service yet.
             ReleaseStep::BeforeStop if attempt.cause.is_rollback() && self.is_out_of_service => None,
             ReleaseStep::BeforeStop => attempt.from.as_ref().or(self.running()),
-            ReleaseStep::OnRollback => attempt.from.as_ref().filter(|_| attempt.is_going_back()),
+            ReleaseStep::OnRollback => {
+                if attempt.is_going_back() {
+                    attempt.from.as_ref()
+                } else {
+                    None
+                }
+            }
             _ => Some(&attempt.to),
         };
-        let Some(release) = release.filter(|_| self.settings.steps.is_some()).cloned() else { return false };
+        let Some(release) = release.cloned() else { return false };
+        if self.settings.steps.is_none() {
+            return false;
+        }
         let transaction = attempt.transaction.clone();
         self.is_out_of_service = true;
         self.enter(AttemptState::Stepping { step, since_ms: now_ms });
@@ -81,9 +91,12 @@ impl Subscription {
 
     /// Drains the running release before it is stopped for good. The stop follows whatever the result is.
     pub(crate) fn drain(&mut self) {
-        if let Some(running) = self.running().filter(|_| self.settings.steps.is_some()).cloned() {
+        if let Some(running) = self.running().cloned()
+            && self.settings.steps.is_some()
+        {
             let context = HookContext::of(&self.spec.product, &running, None);
-            (self.is_out_of_service, self.monitor) = (true, None);
+            self.is_out_of_service = true;
+            self.monitor = None;
             self.amend_journal(|_| {});
             self.run_step(String::new(), ReleaseStep::BeforeStop, &running, context);
         }

@@ -42,12 +42,13 @@ impl Subscription {
                 InstallAttempt { failure_output, ..InstallAttempt::new(transaction, cause, Some(left), target) };
             return self.roll_back(rollback, &reason, target_is_running, now_ms);
         }
-        let (version, product) = (&left.version, self.spec.product.clone());
+        let version = &left.version;
+        let product = self.spec.product.clone();
         let has_predecessor = self.predecessor.is_some();
         if has_predecessor {
             self.stop_program();
         }
-        self.unproven = Some(left.clone()).filter(|_| self.is_past_return());
+        self.unproven = if self.is_past_return() { Some(left.clone()) } else { None };
         self.give_up_installed();
         self.fault = None;
         let outcome = match cause {
@@ -68,7 +69,7 @@ impl Subscription {
             _ => {
                 let text = format!("{version} stays in place until another release is offered, though {reason}");
                 self.attempt.iter_mut().for_each(|attempt| attempt.cause = cause);
-                self.unproven = Some(left.clone()).filter(|_| !has_predecessor);
+                self.unproven = if has_predecessor { None } else { Some(left.clone()) };
                 AttemptOutcome::new(EventKind::Alarm, left.version, text)
             }
         };
@@ -96,7 +97,7 @@ impl Subscription {
 
     /// Begins a rollback. Only a failure quarantines the release that is left: an operator uses a hold.
     pub(super) fn roll_back(&mut self, rollback: InstallAttempt, reason: &str, target_is_running: bool, now_ms: u64) {
-        let failed = rollback.from.clone().filter(|_| rollback.cause == InstallCause::FailureRollback);
+        let failed = if rollback.cause == InstallCause::FailureRollback { rollback.from.clone() } else { None };
         let target = rollback.to.version.clone();
         self.attempt = Some(InstallAttempt { reason: Some(reason.to_owned()), ..rollback });
         if let Some(failed) = failed {
@@ -123,7 +124,8 @@ impl Subscription {
         let left = attempt.from.clone().unwrap_or_else(|| attempt.to.clone());
         if self.installed.as_ref().is_some_and(|installed| *installed != attempt.to && *installed != left) {
             // An operator chose an older release than the installed one, which is still there.
-            (attempt.to, attempt.state) = (left, AttemptState::Failed { cause: attempt.cause, reason });
+            attempt.to = left;
+            attempt.state = AttemptState::Failed { cause: attempt.cause, reason };
         } else {
             let text = format!("{reason}; {} stays in place", left.version);
             self.end(AttemptOutcome::new(EventKind::Alarm, left.version, text));

@@ -125,7 +125,8 @@ impl Subscription {
     /// Has the release unpacked, or made from the installed one and a patch. A mirror only keeps it.
     fn stage(&mut self, patch: Option<PatchStep>) {
         let Some((attempt, release)) = self.attempt.as_ref().zip(self.wanted().cloned()) else { return };
-        let (transaction, release_dir) = (attempt.transaction.clone(), attempt.to.release_dir.clone());
+        let transaction = attempt.transaction.clone();
+        let release_dir = attempt.to.release_dir.clone();
         self.enter(AttemptState::Unpacking { release: release.clone(), is_patched: patch.is_some() });
         let settings = Box::new(self.settings.clone());
         // Subscriptions share the download of an artifact. Each names and verifies the tree by its own release.
@@ -190,7 +191,8 @@ impl Subscription {
     pub(super) fn switch_link(&mut self, target_is_running: bool) {
         let Some(attempt) = &mut self.attempt else { return };
         attempt.is_cancellable = false;
-        let (transaction, release_dir) = (attempt.transaction.clone(), attempt.to.release_dir.clone());
+        let transaction = attempt.transaction.clone();
+        let release_dir = attempt.to.release_dir.clone();
         let is_new = !attempt.cause.is_rollback();
         self.enter(AttemptState::Switching { target_is_running });
         self.install(InstallEffect::Switch { transaction, release_dir, is_new });
@@ -238,7 +240,8 @@ impl Subscription {
         let Some(activation) = self.settings.activation.clone() else {
             return self.started(ProbationStart::Own, now_ms);
         };
-        let (transaction, is_first) = (attempt.transaction.clone(), self.is_first_start());
+        let transaction = attempt.transaction.clone();
+        let is_first = self.is_first_start();
         self.install(InstallEffect::Activate { transaction, activation, context, is_first });
     }
 
@@ -352,7 +355,8 @@ impl Subscription {
             return self.start(now_ms);
         }
         probation.record(number, result);
-        let (health, seconds) = (&probation.health, probation.remaining_ms().div_ceil(1_000));
+        let health = &probation.health;
+        let seconds = probation.remaining_ms().div_ceil(1_000);
         let last = if health.failures > 0 { format!("; {}", health.failure_reason()) } else { String::new() };
         if let Some(attempt) = &self.attempt {
             self.reason = format!("{} is on probation, {seconds} s of it are left{last}", attempt.to.version);
@@ -372,7 +376,8 @@ impl Subscription {
             ProbationStatus::Passed => self.commit(now_ms),
             ProbationStatus::Failed(reason) => self.fail(InstallCause::FailureRollback, reason),
             ProbationStatus::Check(request) => {
-                let (transaction, settings) = (transaction.clone(), Box::new(self.settings.clone()));
+                let transaction = transaction.clone();
+                let settings = Box::new(self.settings.clone());
                 let is_first = is_first && request.is_probe;
                 self.install(InstallEffect::Check { transaction, request, settings, context, is_first });
             }

@@ -65,7 +65,9 @@ fn closed(name: GateName, reason: GateReason) -> Gate {
 
 /// Calls `act` with the context of a node that has no metadata.
 fn with_context<T>(now: Now, act: impl FnOnce(&PlanContext<'_>) -> T) -> T {
-    let (platform, labels, windows) = (&Platform::any(), &Labels::new(), &OwnWindows::default());
+    let platform = &Platform::any();
+    let labels = &Labels::new();
+    let windows = &OwnWindows::default();
     act(&PlanContext {
         view: None,
         platform,
@@ -182,8 +184,8 @@ impl World {
                     self.ask(Open::Switch(transaction, release_dir));
                 }
                 Effect::Install { effect: InstallEffect::Activate { transaction, is_first, .. }, .. } => {
-                    let (goes_forward, installed) =
-                        (self.subscription.state() == InstallState::Switched, self.subscription.installed.as_ref());
+                    let goes_forward = self.subscription.state() == InstallState::Switched;
+                    let installed = self.subscription.installed.as_ref();
                     let is_installed = installed.map(|installed| &installed.release_dir) == self.current.as_ref();
                     let is_adopted = self.subscription.unproven.is_some();
                     assert_eq!(
@@ -337,7 +339,7 @@ impl World {
     /// What the planner does once a second: what is damaged is restored before anything newer is installed.
     fn plan(&mut self) {
         let installed = self.subscription.installed.clone();
-        let damaged = installed.clone().filter(|_| self.subscription.damage().is_some());
+        let damaged = if self.subscription.damage().is_some() { installed.clone() } else { None };
         let damaged = damaged.filter(|installed| !self.is_quarantined(&installed.artifact));
         let wanted = release(damaged.as_ref().map_or(self.newest, |installed| installed.version.minor));
         let has = installed.is_some_and(|installed| installed.version >= wanted.id.version);
@@ -400,7 +402,10 @@ impl World {
         let forward =
             found.journal.as_ref().filter(|line| !line.direction.is_rollback() && line.state.is_uninterruptible());
         let starts = forward.filter(|line| line.to.as_ref().map(|to| &to.release_dir) == found.disk.current.as_ref());
-        if let Some(line) = starts.filter(|_| found.disk.started_this_node && was_noted) {
+        if found.disk.started_this_node
+            && was_noted
+            && let Some(line) = starts
+        {
             *self.starts.entry(line.transaction.clone()).or_default() += 1;
         }
         self.restore(found);
@@ -416,7 +421,7 @@ impl World {
             assert!(*count <= most, "{transaction} was started {count} times");
         }
         let is_known = self.unwritten.is_empty() && !self.subscription.is_busy();
-        if let Some(installed) = self.installed.as_ref().filter(|_| is_known) {
+        if is_known && let Some(installed) = self.installed.as_ref() {
             let runs = self.current.as_ref() == Some(&installed.release_dir);
             assert!(runs, "{:?} runs, {installed:?} is installed, {:?}", self.current, self.subscription.state());
         }

@@ -125,7 +125,9 @@ mod tests {
 
     #[test]
     fn narrow_addresses_are_shared_only_within_their_scope() {
-        let (machine, link, wide) = ("/ip4/127.0.0.1/tcp/1", "/ip6/fe80::1/tcp/1", "/ip4/192.0.2.1/tcp/1");
+        let machine = "/ip4/127.0.0.1/tcp/1";
+        let link = "/ip6/fe80::1/tcp/1";
+        let wide = "/ip4/192.0.2.1/tcp/1";
         assert!(is_shared_with(machine, machine) && !is_shared_with(machine, link) && !is_shared_with(machine, wide));
         assert!(is_shared_with(link, machine) && is_shared_with(link, link) && !is_shared_with(link, wide));
         assert!(is_shared_with(wide, machine) && is_shared_with(wide, link) && is_shared_with(wide, wide));
@@ -134,7 +136,8 @@ mod tests {
     #[test]
     fn private_addresses_are_accepted_from_private_peers_and_names_from_none() {
         let own = BTreeSet::from(["10.1.2.3".parse().expect("an address")]);
-        let (private, wide) = ("/ip4/10.77.0.1/tcp/1", "/ip4/192.0.2.1/tcp/1");
+        let private = "/ip4/10.77.0.1/tcp/1";
+        let wide = "/ip4/192.0.2.1/tcp/1";
         assert!(!is_plausible(private, wide, &own) && is_plausible(private, "/ip4/10.1.2.9/tcp/1", &own));
         assert!(is_plausible("/ip4/10.1.2.9/tcp/1", wide, &own), "it is in the subnet of this node");
         assert!(!is_plausible("/ip4/10.1.2.9/tcp/1", wide, &BTreeSet::new()));

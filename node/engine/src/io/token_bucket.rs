@@ -182,70 +182,71 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn no_schedule_gets_more_than_the_burst_and_the_rate(
-            per_second in 0..5_000_000_u64,
-            burst in 1..2_000_000_u64,
-            mut requests in prop::collection::vec((0..100_000_u64, 0..1_500_000_u64), 0..400),
-        ) {
-            requests.sort_unstable();
-            let mut bucket = TokenBucket::full(TokenRate { per_second, burst }, 0);
-            let mut passed = 0;
-            for (now_ms, count) in requests {
-                if bucket.take(count, now_ms) {
-                    passed += count;
-                }
-                prop_assert!(passed <= burst + per_second * now_ms / 1_000);
-            }
-        }
-
-        #[test]
-        fn an_overdraft_exceeds_the_burst_and_the_rate_by_less_than_one_request(
-            per_second in 1..5_000_000_u64,
-            mut requests in prop::collection::vec((0..100_000_u64, 1..1_500_000_u64), 0..400),
-        ) {
-            requests.sort_unstable();
-            let mut bucket = TokenBucket::full(TokenRate::bytes(per_second), 0);
-            let (mut passed, burst) = (0, per_second.div_ceil(5));
-            for (now_ms, count) in requests {
-                if bucket.overdraw(count, now_ms) {
-                    prop_assert!(passed * 1_000 < burst * 1_000 + per_second * now_ms);
-                    passed += count;
+            #[test]
+            fn no_schedule_gets_more_than_the_burst_and_the_rate(
+                per_second in 0..5_000_000_u64,
+                burst in 1..2_000_000_u64,
+                mut requests in prop::collection::vec((0..100_000_u64, 0..1_500_000_u64), 0..400),
+            ) {
+                requests.sort_unstable();
+                let mut bucket = TokenBucket::full(TokenRate { per_second, burst }, 0);
+                let mut passed = 0;
+                for (now_ms, count) in requests {
+                    if bucket.take(count, now_ms) {
+                        passed += count;
+                    }
+                    prop_assert!(passed <= burst + per_second * now_ms / 1_000);
                 }
             }
-        }
 
-        #[test]
-        fn the_next_time_is_right_and_the_earliest(
-            per_second in 1..5_000_000_u64,
-            burst in 1..2_000_000_u64,
-            before in 0..2_000_000_u64,
-            count in 1..2_500_000_u64,
-        ) {
-            let mut bucket = TokenBucket::full(TokenRate { per_second, burst }, 7);
-            bucket.take(before, 7);
-            match bucket.next_ms(count) {
-                None => prop_assert!(count > burst),
-                Some(next_ms) => {
-                    let mut same = bucket;
-                    let early = same.take(count, next_ms.saturating_sub(1).max(7));
-                    prop_assert_eq!(early, next_ms == 7);
-                    prop_assert!(bucket.take(count, next_ms));
+            #[test]
+            fn an_overdraft_exceeds_the_burst_and_the_rate_by_less_than_one_request(
+                per_second in 1..5_000_000_u64,
+                mut requests in prop::collection::vec((0..100_000_u64, 1..1_500_000_u64), 0..400),
+            ) {
+                requests.sort_unstable();
+                let mut bucket = TokenBucket::full(TokenRate::bytes(per_second), 0);
+    let mut passed = 0;
+    let burst = per_second.div_ceil(5);
+                for (now_ms, count) in requests {
+                    if bucket.overdraw(count, now_ms) {
+                        prop_assert!(passed * 1_000 < burst * 1_000 + per_second * now_ms);
+                        passed += count;
+                    }
+                }
+            }
+
+            #[test]
+            fn the_next_time_is_right_and_the_earliest(
+                per_second in 1..5_000_000_u64,
+                burst in 1..2_000_000_u64,
+                before in 0..2_000_000_u64,
+                count in 1..2_500_000_u64,
+            ) {
+                let mut bucket = TokenBucket::full(TokenRate { per_second, burst }, 7);
+                bucket.take(before, 7);
+                match bucket.next_ms(count) {
+                    None => prop_assert!(count > burst),
+                    Some(next_ms) => {
+                        let mut same = bucket;
+                        let early = same.take(count, next_ms.saturating_sub(1).max(7));
+                        prop_assert_eq!(early, next_ms == 7);
+                        prop_assert!(bucket.take(count, next_ms));
+                    }
+                }
+            }
+
+            #[test]
+            fn no_number_makes_it_overflow(per_second: u64, burst: u64, requests in prop::collection::vec((any::<u64>(), any::<u64>()), 0..20)) {
+                let mut bucket = TokenBucket::full(TokenRate { per_second, burst }, 0);
+                for (now_ms, count) in requests {
+                    let _ = bucket.take(count, now_ms);
+                    let _ = bucket.next_ms(count);
+                    bucket.charge(count, now_ms);
+                    let _ = bucket.overdraw(count, now_ms);
+                    bucket.refund(count);
+                    bucket.set_rate(TokenRate { per_second: count, burst: now_ms }, now_ms);
                 }
             }
         }
-
-        #[test]
-        fn no_number_makes_it_overflow(per_second: u64, burst: u64, requests in prop::collection::vec((any::<u64>(), any::<u64>()), 0..20)) {
-            let mut bucket = TokenBucket::full(TokenRate { per_second, burst }, 0);
-            for (now_ms, count) in requests {
-                let _ = bucket.take(count, now_ms);
-                let _ = bucket.next_ms(count);
-                bucket.charge(count, now_ms);
-                let _ = bucket.overdraw(count, now_ms);
-                bucket.refund(count);
-                bucket.set_rate(TokenRate { per_second: count, burst: now_ms }, now_ms);
-            }
-        }
-    }
 }

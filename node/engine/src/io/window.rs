@@ -57,7 +57,8 @@ impl FromStr for Weekdays {
         let mut days = 0;
         for part in text.split(',') {
             let (first, last) = part.split_once('-').unwrap_or((part, part));
-            let (first, last) = (day(first)?, day(last)?);
+            let first = day(first)?;
+            let last = day(last)?;
             // 'sat-mon' goes over the end of the week.
             let count = (last + 7 - first) % 7;
             for step in 0..=count {
@@ -107,8 +108,8 @@ impl FromStr for TimeOfDay {
         let invalid = || InvalidTimeOfDay(quote(text));
         let digits = |part: &str| part.len() == 2 && part.bytes().all(|byte| byte.is_ascii_digit());
         let (hours, minutes) = text.split_once(':').filter(|(h, m)| digits(h) && digits(m)).ok_or_else(invalid)?;
-        let (hours, minutes): (u16, u16) =
-            (hours.parse().map_err(|_| invalid())?, minutes.parse().map_err(|_| invalid())?);
+        let hours: u16 = hours.parse().map_err(|_| invalid())?;
+        let minutes: u16 = minutes.parse().map_err(|_| invalid())?;
         let all = hours * 60 + minutes;
         if minutes < 60 && all <= DAY_MINUTES { Ok(Self(all)) } else { Err(invalid()) }
     }
@@ -218,7 +219,8 @@ impl TimeWindow {
         let weekday = (local.div_euclid(DAY_S) + FIRST_WEEKDAY).rem_euclid(7);
         let today = usize::try_from(weekday).unwrap_or(0);
         let minute = local.rem_euclid(DAY_S) / 60;
-        let (from, to) = (i64::from(self.from.0), i64::from(self.to.0));
+        let to = i64::from(self.to.0);
+        let from = i64::from(self.from.0);
         if from < to {
             return self.days.has(today) && (from..to).contains(&minute);
         }

@@ -58,7 +58,8 @@ impl PendingFile {
             let fits = move |peer: &&PeerId| silent.contains(*peer) == is_silent && !self.tried.contains(*peer);
             let hinted = || self.hints.iter().filter(|hint| peers.contains(hint)).filter(fits);
             let hint = hinted().find(|hint| Some(*hint) > self.last.as_ref()).or_else(|| hinted().next());
-            let others = || peers.iter().filter(fits).filter(|_| !hinted_only);
+            let unhinted = if hinted_only { &[] } else { peers };
+            let others = || unhinted.iter().filter(fits);
             // Any peer may be tried first, so that not the whole fleet loads the seed. After a timeout the most trusted
             // peer is next, so that many silent peers cost no more time than one.
             if self.late.is_empty() { hint.or_else(|| others().min()) } else { others().next().or(hint) }

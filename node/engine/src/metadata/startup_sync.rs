@@ -155,7 +155,8 @@ impl StartupSync {
                     .to_owned(),
             );
         }
-        let (responded, known) = (waiting.responded.intersection(&waiting.known).count(), waiting.known.len());
+        let responded = waiting.responded.intersection(&waiting.known).count();
+        let known = waiting.known.len();
         Some(format!("waiting for peers before signing: {responded} of {known} have answered"))
     }
 

@@ -86,7 +86,8 @@ impl BanList {
     /// Activates and expires bans according to `now`. Returns the newly banned and the newly unbanned peers. The end of
     /// each ban is capped at `now` plus its length, in case the clock was ahead when the ban began.
     pub(crate) fn reconcile(&mut self, now: UtcTime) -> (Vec<PeerId>, Vec<PeerId>) {
-        let (mut begun, mut expired) = (Vec::new(), Vec::new());
+        let mut begun = Vec::new();
+        let mut expired = Vec::new();
         for (peer, (ban, active)) in &mut self.0 {
             ban.ends_at = ban.ends_at.min(now.plus_seconds(length_s(ban.offences)));
             let holds = now < ban.ends_at;
@@ -145,7 +146,8 @@ mod tests {
 
     #[test]
     fn no_ban_is_longer_than_sixteen_weeks() {
-        let (mut bans, mut days) = (BanList::default(), 0);
+        let mut bans = BanList::default();
+        let mut days = 0;
         for _ in 0..40 {
             bans.ban(&peer(1), "lied", at(days)).expect("the last ban is over");
             days += 7 * 16;

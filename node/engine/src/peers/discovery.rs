@@ -51,8 +51,8 @@ impl PeerManager {
         if !session.record_limit.take(1, now_ms) {
             return;
         }
-        let (remote, is_young) =
-            (session.address.clone(), now_ms.saturating_sub(session.since_ms) < NEWCOMER_PERIOD_MS);
+        let remote = session.address.clone();
+        let is_young = now_ms.saturating_sub(session.since_ms) < NEWCOMER_PERIOD_MS;
         let role = session.member.role;
         if let Some(known) = self.known.get_mut(peer) {
             if known.role.is_some_and(|of_peer| !of_peer.meets(role)) {
@@ -76,7 +76,7 @@ impl PeerManager {
         self.update_addresses(peer, |known, rng| known.add_unverified(&addresses, rng));
         // If both nodes joined at the same time, the one with the lower id dials first.
         let waits = alone && !(is_young && self.me < *peer);
-        if let Some(known) = self.known.get_mut(peer).filter(|_| is_new) {
+        if is_new && let Some(known) = self.known.get_mut(peer) {
             known.reported_by = Some(from.clone());
             known.add_reporter(from);
             if waits {
@@ -162,7 +162,7 @@ impl PeerManager {
             known.add_unverified(&others, rng);
             is_new
         });
-        if let Some(session) = self.sessions.get_mut(peer).filter(|_| is_new) {
+        if is_new && let Some(session) = self.sessions.get_mut(peer) {
             // Advertise the peer again: others may not reach it at the old addresses.
             session.is_advertised = false;
         }

@@ -75,7 +75,9 @@ impl PeerManager {
     /// arrives and when its addresses do, in either order; each call does the part that is still missing.
     pub(crate) fn advertise(&mut self, newcomer: &PeerId, now_ms: u64, effects: &mut Vec<Effect>) {
         let Some(session) = self.sessions.get(newcomer) else { return };
-        let (outbound, sent_peers, is_advertised) = (session.outbound, session.sent_peers, session.is_advertised);
+        let outbound = session.outbound;
+        let sent_peers = session.sent_peers;
+        let is_advertised = session.is_advertised;
         let role = session.member.role;
         if !sent_peers {
             let max = if outbound { ROUTINE_RECORDS } else { NEWCOMER_RECORDS };

@@ -179,7 +179,8 @@ impl PeerManager {
         if !is_allowed || from == other || !self.is_ready(other) {
             return;
         }
-        let (from_at, other_at) = (self.punch_targets(from, other, now_ms), self.punch_targets(other, from, now_ms));
+        let from_at = self.punch_targets(from, other, now_ms);
+        let other_at = self.punch_targets(other, from, now_ms);
         if from_at.is_empty() || other_at.is_empty() {
             return;
         }
@@ -208,8 +209,8 @@ impl PeerManager {
         let known = self.known.get(peer);
         let advertised = known.into_iter().flat_map(|known| known.addresses.verified());
         let advertised = advertised.filter(|address| ip_of(address) == seen && !is_taken(address));
-        let private =
-            known.into_iter().flat_map(|known| &known.private_addresses).filter(|_| seen == ip_of(&other.address));
+        let behind_same_router = if seen == ip_of(&other.address) { known } else { None };
+        let private = behind_same_router.into_iter().flat_map(|known| &known.private_addresses);
         let mut addresses: Vec<String> = Vec::new();
         for address in private.chain([&session.address]).chain(advertised).filter(|address| is_tcp(address)) {
             if addresses.len() < MAX_PEER_ADDRESSES && !addresses.contains(address) {
@@ -233,7 +234,8 @@ impl PeerManager {
         if self.needs_grant || *peer == self.me || self.banned.contains(peer) || self.sessions.contains_key(peer) {
             return;
         }
-        let (search, is_bootstrap) = (self.punches.searches.get(peer), self.is_bootstrap(neighbour));
+        let search = self.punches.searches.get(peer);
+        let is_bootstrap = self.is_bootstrap(neighbour);
         let is_wanted = search.is_some() || self.dialing.contains_key(peer);
         let is_credible = is_bootstrap || search.is_some_and(|search| search.tried.contains(neighbour));
         let own = || self.punches.pending.iter().filter(|punch| punch.rendezvous == *neighbour);
@@ -260,8 +262,10 @@ impl PeerManager {
         if is_credible {
             self.punches.searches.remove(peer);
         }
-        let remote_ip = ip_of(&addresses[0]).filter(|_| is_credible && scope_of(&addresses[0]) == AddressScope::Global);
-        let (rendezvous, fails_at_ms) = (neighbour.clone(), now_ms + PUNCH_TIMEOUT_MS);
+        let remote_ip =
+            if is_credible && scope_of(&addresses[0]) == AddressScope::Global { ip_of(&addresses[0]) } else { None };
+        let rendezvous = neighbour.clone();
+        let fails_at_ms = now_ms + PUNCH_TIMEOUT_MS;
         let punch = HolePunch { peer: peer.clone(), rendezvous, fails_at_ms, is_wanted, is_credible, remote_ip };
         self.punches.pending.push(punch);
         effects.push(SwarmEffect::HolePunch { peer: peer.clone(), addresses, is_client: leads }.into());

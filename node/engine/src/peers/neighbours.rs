@@ -102,7 +102,8 @@ pub(super) struct DegreeControl {
 
 impl Default for DegreeControl {
     fn default() -> Self {
-        let (high, max) = (HIGH_DEGREE, HIGH_DEGREE);
+        let high = HIGH_DEGREE;
+        let max = HIGH_DEGREE;
         Self { high, max, top_up_at_ms: None, scan_at_ms: 0, rotate_at_ms: 0, replacement: None }
     }
 }
@@ -189,7 +190,8 @@ impl PeerManager {
         let mut slots = self.dial_slots(now_ms);
         if slots > 0 && now_ms >= self.degree.scan_at_ms {
             let (order, next_ms) = self.dial_order(now_ms);
-            let (mut order, mut waits) = (order.into_iter(), false);
+            let mut order = order.into_iter();
+            let mut waits = false;
             // A peer whose addresses may not be dialled yet stays due. So the next dial goes to the first peer in the
             // order, not to the one that happens to be checked at the right moment.
             while slots > 0

@@ -187,8 +187,11 @@ impl MetadataDraft {
     }
 
     fn from_trusted(trusted: &TrustedMetadata, now: UtcTime) -> Self {
-        let (base, trusted) = (trusted.clone(), trusted.clone());
-        let (adopted, changed, channel_files) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let base = trusted.clone();
+        let trusted = trusted.clone();
+        let adopted = BTreeMap::new();
+        let changed = BTreeMap::new();
+        let channel_files = BTreeMap::new();
         Self { base, trusted, root: None, adopted, changed, channel_files, next_access: None, now }
     }
 
@@ -281,7 +284,8 @@ impl MetadataDraft {
     }
 
     pub fn set_channel(&mut self, product: &Product, channel: &Channel, policy: &ChannelPolicy) {
-        let (path, bytes) = (channel.path(product), policy.encode());
+        let path = channel.path(product);
+        let bytes = policy.encode();
         self.edit(&RoleName::channels(), ONLINE_DAYS).targets.insert(path.clone(), TargetInfo::of(&bytes));
         self.channel_files.insert(path, Arc::new(bytes));
     }
@@ -290,7 +294,10 @@ impl MetadataDraft {
     /// stay unchanged.
     fn renew(&mut self, keys: &dyn KeySource) -> Result<(), DraftError> {
         for role in self.base.signed_roles() {
-            let Some(current) = self.base.role(&role).filter(|_| !self.adopted.contains_key(&role)) else { continue };
+            let Some(current) = self.base.role(&role) else { continue };
+            if self.adopted.contains_key(&role) {
+                continue;
+            }
             let left_s = current.expires.seconds_since(self.now);
             let (days, renew_days) =
                 if is_online(&role) { (ONLINE_DAYS, ONLINE_RENEW_DAYS) } else { (TARGETS_DAYS, OFFLINE_RENEW_DAYS) };
@@ -333,7 +340,8 @@ impl MetadataDraft {
     /// remains, nodes would treat a missing role as a rollback attack.
     fn drop_removed_products(&self, snapshot: &mut Snapshot) {
         let keys = |trusted: &TrustedMetadata| trusted.root().signers(TopRole::Snapshot).keys;
-        let (old, new) = (keys(&self.base), keys(&self.trusted));
+        let old = keys(&self.base);
+        let new = keys(&self.trusted);
         if old.iter().any(|(_, old)| new.iter().any(|(_, new)| new.is_same_key(old))) {
             return;
         }

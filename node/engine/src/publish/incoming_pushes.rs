@@ -292,7 +292,8 @@ impl IncomingPushes {
     }
 
     fn verified(&mut self, index: usize, bytes: Vec<u8>, validated: ValidatedPush, now: Now) {
-        let (peer, push) = (self.pending[index].peer.clone(), self.pending[index].push.clone());
+        let peer = self.pending[index].peer.clone();
+        let push = self.pending[index].push.clone();
         let number = self.pending[index].number;
         if self.competing_push(&peer, &push, now).is_some() || self.free_verified_slot(now).is_some() {
             // Other pushes were verified first. The publisher will repeat this one.
@@ -399,7 +400,8 @@ impl IncomingPushes {
             let bytes = pending.progress(progress).0;
             // Reconstructing an artifact from a patch may take minutes, in which nothing arrives.
             if bytes != pending.bytes || pending.files().any(|file| is_being_made(&file.sha256)) {
-                (pending.bytes, pending.progress_ms) = (bytes, now.mono_ms);
+                pending.bytes = bytes;
+                pending.progress_ms = now.mono_ms;
             }
         }
         // Older entries no longer limit their peer.
@@ -417,7 +419,8 @@ impl IncomingPushes {
             let pending = &self.pending[index];
             if pending.is_verified() && !pending.is_idle(now) {
                 let reason = format!("nothing arrived for {} s", STALL_TIMEOUT_MS / 1_000);
-                let (peer, push) = (pending.peer.clone(), pending.push.clone());
+                let peer = pending.peer.clone();
+                let push = pending.push.clone();
                 self.actions.push(refused(pending, &reason));
                 self.cache_refusal(&peer, &push, &reason, now);
             }
@@ -427,7 +430,9 @@ impl IncomingPushes {
 
     fn abandon(&mut self, index: usize) {
         let pending = self.pending.remove(index);
-        if let Some(artifact) = pending.artifact().filter(|_| pending.is_verified()) {
+        if let Some(artifact) = pending.artifact()
+            && pending.is_verified()
+        {
             self.actions.push(PushAction::Retain { artifact: *artifact });
         }
     }
@@ -455,8 +460,11 @@ fn refused(pending: &PendingPush, reason: &dyn std::fmt::Display) -> PushAction 
 
 fn sign(pending: &mut PendingPush, actions: &mut Vec<PushAction>) {
     pending.stage = IncomingStage::Signing;
-    let (number, peer, ticket) = (pending.number, pending.peer.clone(), pending.ticket.clone());
-    let (push, file) = (pending.push.clone(), pending.file.clone());
+    let number = pending.number;
+    let peer = pending.peer.clone();
+    let ticket = pending.ticket.clone();
+    let push = pending.push.clone();
+    let file = pending.file.clone();
     actions.push(PushAction::Effect(Effect::Push(PushEffect::Sign { number, peer, ticket, push, file })));
 }
 

@@ -69,7 +69,8 @@ impl OutgoingPush {
     /// Records upload progress. A seed that accepts data is alive, even if its responses queue behind other data.
     pub(crate) fn set_sent(&mut self, bytes: u64, now_ms: u64) {
         if bytes != self.sent {
-            (self.sent, self.responded_ms) = (bytes, now_ms);
+            self.sent = bytes;
+            self.responded_ms = now_ms;
         }
     }
 
@@ -217,7 +218,8 @@ mod tests {
 
     #[test]
     fn a_push_is_repeated_with_one_request_in_flight() {
-        let (mut outgoing, seed) = (outgoing_push(), peer(1));
+        let mut outgoing = outgoing_push();
+        let seed = peer(1);
         let (id, who) = send_due(&mut outgoing, std::slice::from_ref(&seed), 0)[0].clone();
         assert_eq!(who, seed);
         assert!(send_due(&mut outgoing, std::slice::from_ref(&seed), 5_000).is_empty());
@@ -230,7 +232,8 @@ mod tests {
 
     #[test]
     fn one_refusal_is_not_the_end_while_another_seed_may_take_it() {
-        let (mut outgoing, seeds) = (outgoing_push(), [peer(1), peer(2)]);
+        let mut outgoing = outgoing_push();
+        let seeds = [peer(1), peer(2)];
         let requests = send_due(&mut outgoing, &seeds, 0);
         let refused = || Ok(MetaResponse::Push(PushResponse::refused("no room")));
         outgoing.on_response(requests[0].0, &seeds[0], refused(), 10);
@@ -241,7 +244,8 @@ mod tests {
 
     #[test]
     fn an_unsolicited_response_changes_nothing() {
-        let (mut outgoing, seed) = (outgoing_push(), peer(1));
+        let mut outgoing = outgoing_push();
+        let seed = peer(1);
         let (id, _) = send_due(&mut outgoing, std::slice::from_ref(&seed), 0)[0].clone();
         let refused = || Ok(MetaResponse::Push(PushResponse::refused("no room")));
         outgoing.on_response(id + 1, &seed, refused(), 10);
@@ -251,7 +255,8 @@ mod tests {
 
     #[test]
     fn a_claim_of_publication_is_not_trusted_without_the_metadata() {
-        let (mut outgoing, seed) = (outgoing_push(), peer(1));
+        let mut outgoing = outgoing_push();
+        let seed = peer(1);
         let (id, _) = send_due(&mut outgoing, std::slice::from_ref(&seed), 0)[0].clone();
         let published = PushResponse::Published { timestamp_version: 9 };
         assert!(outgoing.on_response(id, &seed, Ok(MetaResponse::Push(published)), 10), "there is something newer");
@@ -260,7 +265,8 @@ mod tests {
 
     #[test]
     fn the_role_is_served_only_to_seeds_that_it_was_pushed_to() {
-        let (mut outgoing, seed) = (outgoing_push(), peer(1));
+        let mut outgoing = outgoing_push();
+        let seed = peer(1);
         assert_eq!(outgoing.role_file_for(&seed, "releases-app", 2), None);
         send_due(&mut outgoing, std::slice::from_ref(&seed), 0);
         assert_eq!(outgoing.role_file_for(&seed, "releases-app", 2), Some(&b"a role"[..]));
@@ -270,7 +276,8 @@ mod tests {
 
     #[test]
     fn a_seed_that_does_not_respond_is_retried() {
-        let (mut outgoing, seed) = (outgoing_push(), peer(1));
+        let mut outgoing = outgoing_push();
+        let seed = peer(1);
         send_due(&mut outgoing, std::slice::from_ref(&seed), 0);
         assert_eq!(send_due(&mut outgoing, std::slice::from_ref(&seed), RESPONSE_TIMEOUT_MS + 1).len(), 1);
         assert_eq!(outgoing.view(None, RESPONSE_TIMEOUT_MS + 1).silent_ms, RESPONSE_TIMEOUT_MS + 1);

@@ -52,9 +52,11 @@ pub fn patch_bases(
     bases.sort_by(|(machines, release), (other, than)| (other, &than.id.version).cmp(&(machines, &release.id.version)));
     let limit = if named.is_empty() { DEFAULT_PATCHES } else { MAX_PATCHES };
     let mut bases: Vec<Arc<Release>> = bases.into_iter().take(limit).map(|(_, release)| release.clone()).collect();
-    for chain in chains_of(new).filter(|_| named.is_empty()) {
-        let newest = older().filter(|release| is_in(release, chain)).max_by_key(|release| &release.id.version);
-        bases.extend(newest.filter(|newest| bases.len() < MAX_PATCHES && !bases.contains(newest)).cloned());
+    if named.is_empty() {
+        for chain in chains_of(new) {
+            let newest = older().filter(|release| is_in(release, chain)).max_by_key(|release| &release.id.version);
+            bases.extend(newest.filter(|newest| bases.len() < MAX_PATCHES && !bases.contains(newest)).cloned());
+        }
     }
     bases
 }
@@ -96,7 +98,8 @@ pub fn needed_patches<'a>(
             .filter(|other| other.id.platform == release.id.platform && other.id.version > release.id.version);
         newer.count() < CHAINED_RELEASES
     };
-    let (mut needed, mut newest_bases) = (BTreeSet::new(), BTreeMap::<_, &Release>::new());
+    let mut needed = BTreeSet::new();
+    let mut newest_bases = BTreeMap::<_, &Release>::new();
     // A patch serves every pair of releases that have its two artifacts.
     let pairs = patches.flat_map(|patch| {
         releases_with(patch.from).flat_map(move |from| releases_with(patch.to).map(move |to| (patch, from, to)))

@@ -184,7 +184,9 @@ pub fn apply(
         return Err(CommandRefusal::NothingToDo(format!("{product}:{channel} has changed since")));
     }
     before.catch_up(now);
-    let (policy, changes, warnings) = (before.clone(), Vec::new(), Vec::new());
+    let policy = before.clone();
+    let changes = Vec::new();
+    let warnings = Vec::new();
     let mut editor = PolicyEditor {
         view,
         product,
@@ -204,7 +206,8 @@ pub fn apply(
         ChannelChange::Resume { version } => editor.resume(version.as_ref())?,
         ChannelChange::Advance { version } => editor.advance(version.as_ref())?,
         ChannelChange::Progress(progress) => {
-            (editor.policy, editor.changes) = (progress.next.clone(), progress.changes.clone());
+            editor.policy = progress.next.clone();
+            editor.changes = progress.changes.clone();
         }
         ChannelChange::Yank { version, undo: false } => editor.yank(version)?,
         ChannelChange::Yank { version, undo: true } => editor.undo_yank(version)?,
@@ -253,7 +256,8 @@ impl PolicyEditor<'_> {
 
     /// Reports a part of the policy if it has changed.
     fn report(&mut self, part: &str, show: impl Fn(&ChannelPolicy) -> String) {
-        let (before, after) = (show(&self.before), show(&self.policy));
+        let before = show(&self.before);
+        let after = show(&self.policy);
         if before != after {
             self.changes.push(format!("{part}: {before} -> {after}"));
         }
@@ -295,11 +299,13 @@ impl PolicyEditor<'_> {
         // The limit of a group applies across all products.
         for ((product, channel), policy) in &self.view.channels {
             let is_this = product == self.product && channel == self.channel;
-            for other in policy.turns.iter().filter(|_| !is_this) {
-                let is_same = |group: &&RollingGroup| (&group.key, &group.value) == (&other.key, &other.value);
-                let is_meant = self.before.turns.iter().chain(groups).any(|group| is_same(&group));
-                if is_meant && groups.iter().find(is_same).is_none_or(|group| group.at_once > other.at_once) {
-                    self.warnings.push(format!("{product}:{channel} has {other}, and the smallest number holds"));
+            if !is_this {
+                for other in policy.turns.iter() {
+                    let is_same = |group: &&RollingGroup| (&group.key, &group.value) == (&other.key, &other.value);
+                    let is_meant = self.before.turns.iter().chain(groups).any(|group| is_same(&group));
+                    if is_meant && groups.iter().find(is_same).is_none_or(|group| group.at_once > other.at_once) {
+                        self.warnings.push(format!("{product}:{channel} has {other}, and the smallest number holds"));
+                    }
                 }
             }
         }
@@ -331,7 +337,8 @@ impl PolicyEditor<'_> {
 
     /// The builds of a version that this channel may offer.
     fn permitted(&mut self, version: &Version) -> Result<Vec<Arc<Release>>, CommandRefusal> {
-        let (product, channel) = (self.product, self.channel);
+        let product = self.product;
+        let channel = self.channel;
         let all: Vec<&Arc<Release>> =
             self.view.releases_of(product).iter().filter(|release| release.id.version == *version).collect();
         let first = all.first().ok_or_else(|| self.not_listed(version))?;
@@ -339,7 +346,8 @@ impl PolicyEditor<'_> {
             all.iter().copied().partition(|release| release.channels.contains(channel));
         if fitting.is_empty() {
             let permitted: BTreeSet<&Channel> = all.iter().flat_map(|r| &r.channels).collect();
-            let (permitted, first) = (comma_list(permitted), first.channels.first().map_or("", Channel::as_str));
+            let permitted = comma_list(permitted);
+            let first = first.channels.first().map_or("", Channel::as_str);
             return Err(CommandRefusal::from(format!(
                 "{product} {version} was signed for {permitted} and not for '{channel}'; releases never change: publish the next version for both, with `updraft publish --channel {first} --also-on {channel}`"
             )));
@@ -385,13 +393,16 @@ impl PolicyEditor<'_> {
             }
             return Ok(());
         }
-        let (index, name, clock) = (self.index_of(version)?, self.name(), self.policy.stage_clock(self.now));
+        let index = self.index_of(version)?;
+        let name = self.name();
+        let clock = self.policy.stage_clock(self.now);
         if version.is_none() && self.policy.offers[index].halt_reason.is_none() {
             let halted = self.policy.offers.iter().rev().find(|offer| offer.halt_reason.is_some());
             let hint =
                 halted.map(|offer| format!("; `updraft channel resume {name} {}` ends that halt", offer.version));
             // Scripts publish a fix and then resume. The fix rolls out already, so they have what they asked for.
-            let (newest, past) = (&self.policy.offers[index].version, &self.policy.past);
+            let newest = &self.policy.offers[index].version;
+            let past = &self.policy.past;
             let before = self.policy.offers[..index].iter().map(|offer| &offer.version).chain(past.keys());
             let before = before.filter(|version| *version < newest).max();
             if let Some(before) = before.filter(|version| self.policy.is_halted(version)) {
@@ -404,7 +415,8 @@ impl PolicyEditor<'_> {
         let offer = &mut self.policy.offers[index];
         if offer.halt_reason.take().is_some() {
             // The soak time starts again.
-            (offer.opened_at, offer.passed_at) = (clock, None);
+            offer.opened_at = clock;
+            offer.passed_at = None;
         }
         offer.resumed_at = Some(self.now);
         self.changes.push(format!("resumed {}; its failures so far no longer count", offer.version));

@@ -305,7 +305,8 @@ pub fn validate(push: &PushRequest, data: &[u8], view: &CatalogView, now: UtcTim
     }
     if !release.channels.contains(&announced.channel) {
         let permitted: Vec<&str> = release.channels.iter().map(Channel::as_str).collect();
-        let (channel, permitted) = (&announced.channel, permitted.join(", "));
+        let channel = &announced.channel;
+        let permitted = permitted.join(", ");
         return Err(format!("the release is not signed for channel '{channel}', only for: {permitted}").into());
     }
     check_descriptions(&release, &patches, view)?;
@@ -349,7 +350,9 @@ pub(crate) fn check_files(
     }
     for file in validated.patches.iter().map(|patch| &patch.sha256).chain([&release.artifact]) {
         let products: Vec<&Product> = view.products_of(file).collect();
-        if let Some(other) = products.first().filter(|_| !products.iter().any(|product| claims.covers(product))) {
+        if let Some(other) = products.first()
+            && !products.iter().any(|product| claims.covers(product))
+        {
             return Err(format!("{other} has this file, and the ticket of this machine does not permit {other}").into());
         }
     }
@@ -372,7 +375,10 @@ fn check_retired(
     view: &CatalogView,
     new: Option<(&Release, &Channel)>,
 ) -> Result<(), RuleError> {
-    let Some(product) = product_of(role).filter(|_| !retired.is_empty()) else { return Ok(()) };
+    let Some(product) = product_of(role) else { return Ok(()) };
+    if retired.is_empty() {
+        return Ok(());
+    }
     let needed = retire::needed(view, &product, new);
     let must_stay = |path: &&String| ReleaseId::from_path(path).is_ok_and(|(id, _)| needed.contains(&id.version));
     match retired.iter().find(must_stay) {

@@ -113,7 +113,8 @@ pub fn sign(
         channel: new.channel.clone(),
         rollout: new.rollout.cloned(),
     });
-    let (sha256, length) = (Digest::of(&file), file.len() as u64);
+    let sha256 = Digest::of(&file);
+    let length = file.len() as u64;
     let push = PushRequest { role, version, sha256, length, release, asks_bases: false };
     let validated = push_rule::validate(&push, &file, view, now)?;
     Ok(PushedRole { push, file, release: validated.release, patches: validated.patches })
@@ -127,8 +128,9 @@ fn retained_patches(new: &NewRelease<'_>, view: &CatalogView, now: UtcTime) -> B
         // Machines install the newest good offer, or one above it. A release without stages supersedes them all.
         let is_staged = new.rollout.or(policy.plan.as_ref()).is_some_and(|stages| stages.targets().count() > 1);
         let good = policy.offers.iter().rposition(|offer| policy.is_good(offer, now)).unwrap_or(0);
-        let offers =
-            policy.offers.iter().skip(good).filter(|_| channel != new.channel || is_staged || policy.needs_approval);
+        let keeps_offers = channel != new.channel || is_staged || policy.needs_approval;
+        let offers = if keeps_offers { policy.offers.as_slice() } else { &[] };
+        let offers = offers.iter().skip(good);
         versions.extend(offers.map(|offer| &offer.version).chain(policy.awaiting_approval()));
     }
     let listed = view.patches.iter().filter(|patch| patch.product == *product).map(|patch| &**patch);
@@ -164,7 +166,8 @@ pub fn accept(
     let mut draft = MetadataDraft::of(view, now);
     draft.adopt_role(&validated.file);
     if let (Some(release), Some(pushed)) = (&validated.release, &push.release) {
-        let (product, version) = (&release.id.product, &release.id.version);
+        let product = &release.id.product;
+        let version = &release.id.version;
         for channel in &release.channels {
             let before = view.channels.get(&(product.clone(), channel.clone()));
             let mut policy =

@@ -363,7 +363,8 @@ impl PieceScheduler {
                 if let Some(other) = instead_of {
                     outcome.effects.push(SwarmEffect::Cancel { peer: other, handle: transfer.handle, block });
                 }
-                let (handle, artifact) = (transfer.handle, transfer.artifact);
+                let handle = transfer.handle;
+                let artifact = transfer.artifact;
                 outcome.effects.push(SwarmEffect::Request { peer: peer.clone(), handle, artifact, block });
                 slots -= 1;
             }
@@ -385,7 +386,9 @@ impl PieceScheduler {
 }
 
 fn announcement(peer: &PeerId, link: &TransferLink, transfer: &ArtifactTransfer) -> SwarmEffect {
-    let (handle, artifact, wants) = (transfer.handle, transfer.artifact, transfer.is_active());
+    let handle = transfer.handle;
+    let artifact = transfer.artifact;
+    let wants = transfer.is_active();
     let have = transfer.visible_to(peer, link.class.is_seed).as_bytes().to_vec();
     SwarmEffect::Control { peer: peer.clone(), message: ControlMessage::Announce { handle, artifact, wants, have } }
 }

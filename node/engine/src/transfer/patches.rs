@@ -232,7 +232,11 @@ impl PatchPlanner {
     /// takes memory and a core.
     pub(crate) fn start(&mut self, artifact: &Digest) -> bool {
         let is_idle = self.chosen.values().all(|(_, state)| *state != PatchState::Applying);
-        self.chosen.get_mut(artifact).filter(|_| is_idle).map(|(_, state)| *state = PatchState::Applying).is_some()
+        if is_idle && let Some((_, state)) = self.chosen.get_mut(artifact) {
+            *state = PatchState::Applying;
+            return true;
+        }
+        false
     }
 
     /// Records that the store has built `artifact`.
@@ -264,7 +268,8 @@ impl PatchPlanner {
             let transfers = step.chain().filter_map(|step| fetch.view(&step.patch.sha256));
             let arrived = transfers.map(|transfer| transfer.counts.received()).sum();
             if is_idle || arrived != *received {
-                (*received, *since_ms) = (arrived, now_ms);
+                *received = arrived;
+                *since_ms = now_ms;
             } else if now_ms.saturating_sub(*since_ms) >= STALL_TIMEOUT_MS {
                 stalled.push(*artifact);
             }
@@ -302,10 +307,14 @@ pub(crate) fn cheapest_chain(
     // For each artifact that was reached, the patch that leads from it towards `release`.
     let mut onward: BTreeMap<Digest, &Arc<Patch>> = BTreeMap::new();
     let mut queue = BTreeSet::new();
-    let (mut reached, mut bytes, mut length) = (release.artifact, 0_u64, 0);
+    let mut reached = release.artifact;
+    let mut bytes = 0_u64;
+    let mut length = 0;
     while length == 0 || !is_base(&reached) {
-        for index in leading_to.remove(&reached).unwrap_or_default().into_iter().filter(|_| length < MAX_CHAIN) {
-            queue.extend(cost(&view.patches[index]).map(|more| (bytes.saturating_add(more), length + 1, index)));
+        if length < MAX_CHAIN {
+            for index in leading_to.remove(&reached).unwrap_or_default().into_iter() {
+                queue.extend(cost(&view.patches[index]).map(|more| (bytes.saturating_add(more), length + 1, index)));
+            }
         }
         let patch = loop {
             let index;

@@ -134,7 +134,8 @@ fn render(base: &str, offer: &UpdateOffer) -> Value {
 /// Parses the install outcome from the `status` of a device's report. `None` if the report says neither that the
 /// install began nor that it ended.
 fn parse_outcome(status: &Value) -> Result<Option<InstallOutcome>, FeedError> {
-    let (execution, finished) = (status["execution"].as_str(), status["result"]["finished"].as_str());
+    let execution = status["execution"].as_str();
+    let finished = status["result"]["finished"].as_str();
     Ok(
         match execution.zip(finished).ok_or_else(|| FeedError::bad_request("the report has no execution or result"))? {
             ("closed", "failure") => Some(InstallOutcome::Failed),

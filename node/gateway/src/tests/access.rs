@@ -60,7 +60,8 @@ async fn a_program_of_this_machine_needs_no_token_and_a_proxy_is_none() {
 
 #[tokio::test]
 async fn untrusted_loopback_learns_of_updates_and_downloads_only_with_a_token() {
-    let (target, release) = (format!("/targets/{}", artifact_name()), "/releases/editor/1.1.0/any/editor.tar.zst");
+    let target = format!("/targets/{}", artifact_name());
+    let release = "/releases/editor/1.1.0/any/editor.tar.zst";
     for trusts_loopback in [true, false] {
         let fake = FakeRepository { admits_guests: false, trusts_loopback, ..site(&[("docs/index.html", b"<h1>")]) };
         let (gateway, _shutdown) = start(fake, RouteSet::Full).await;

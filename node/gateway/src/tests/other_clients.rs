@@ -108,7 +108,8 @@ async fn a_directory_with_a_page_is_at_its_name_with_a_slash() {
 #[tokio::test]
 async fn an_image_layout_is_served_as_a_registry() {
     let child = br#"{"schemaVersion":2,"config":{},"layers":[]}"#;
-    let (child_path, list) = (format!("blobs/sha256/{}", Digest::of(child)), br#"{"schemaVersion":2,"manifests":[]}"#);
+    let child_path = format!("blobs/sha256/{}", Digest::of(child));
+    let list = br#"{"schemaVersion":2,"manifests":[]}"#;
     let list_path = format!("blobs/sha256/{}", Digest::of(list));
     let image = |key: &str, name: &str| {
         let annotations = serde_json::json!({ key: name });
@@ -157,7 +158,8 @@ async fn a_registry_lists_what_is_attached_to_an_image() {
     let index =
         serde_json::json!({ "manifests": digests.clone().map(|digest| serde_json::json!({ "digest": digest })) });
     let blobs = digests.clone().map(|digest| format!("blobs/{}", digest.replace(':', "/")));
-    let (index, files) = (index.to_string(), [image.as_slice(), signature.as_bytes()]);
+    let index = index.to_string();
+    let files = [image.as_slice(), signature.as_bytes()];
     let fake = site(&[("index.json", index.as_bytes()), (&blobs[0], files[0]), (&blobs[1], files[1])]);
     let (gateway, _shutdown) = start(fake, RouteSet::Full).await;
     let attached = async |digest: &str| {

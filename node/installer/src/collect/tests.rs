@@ -34,7 +34,8 @@ fn left(directory: &InstallDir) -> Vec<String> {
 fn collecting_removes_the_links_of_switches_and_no_file_that_a_launcher_writes() {
     let (scratch, directory) = installed(&["1-a"]);
     directory.switch("1-a").expect("it exists");
-    let (link, file) = (scratch.path().join(".updraft-tmp-1-1"), scratch.path().join(".updraft-tmp-2-1"));
+    let link = scratch.path().join(".updraft-tmp-1-1");
+    let file = scratch.path().join(".updraft-tmp-2-1");
     symlink("releases/1-a", &link).expect("writable");
     fs::write(&file, b"{}").expect("writable");
     directory.collect_garbage(&[], 1).expect("removable");
@@ -108,8 +109,8 @@ impl Drop for BindMount {
 #[test]
 #[ignore = "needs root, to mount"]
 fn a_release_that_is_mounted_elsewhere_stays_until_it_is_not() {
-    let (elsewhere, (scratch, directory)) =
-        (tempfile::tempdir().expect("a temporary directory"), installed(&["1-a", "2-b"]));
+    let elsewhere = tempfile::tempdir().expect("a temporary directory");
+    let (scratch, directory) = installed(&["1-a", "2-b"]);
     directory.switch("2-b").expect("it exists");
     let bound = BindMount::new(&scratch.path().join("releases/1-a"), &elsewhere.path().join("html"));
     directory.collect_garbage(&[], 1).expect("nothing to remove");
@@ -148,7 +149,8 @@ fn what_somebody_mounted_in_a_tree_is_never_emptied() {
 #[test]
 #[ignore = "needs root, to mount"]
 fn a_release_of_an_image_stays_without_complaint_and_can_be_installed_again() {
-    let ((image, _), scratch) = (installed(&["1-a", "2-b"]), tempfile::tempdir().expect("a temporary directory"));
+    let (image, _) = installed(&["1-a", "2-b"]);
+    let scratch = tempfile::tempdir().expect("a temporary directory");
     let [upper, work, at] = ["upper", "work", "app"].map(|name| scratch.path().join(name));
     for path in [&upper, &work] {
         fs::create_dir(path).expect("writable");
@@ -173,7 +175,8 @@ fn a_release_of_an_image_stays_without_complaint_and_can_be_installed_again() {
 #[test]
 #[ignore = "needs root"]
 fn root_touches_nothing_through_a_link_in_another_users_directory() {
-    let (theirs, precious) = (other_users_directory(), tempfile::tempdir().expect("a temporary directory"));
+    let theirs = other_users_directory();
+    let precious = tempfile::tempdir().expect("a temporary directory");
     fs::create_dir(precious.path().join("7")).expect("writable");
     fs::create_dir_all(theirs.path().join("releases/1-a")).expect("writable");
     symlink(precious.path(), theirs.path().join("staging")).expect("writable");

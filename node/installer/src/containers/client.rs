@@ -112,7 +112,8 @@ impl EngineClient {
         let of_project = format!("--filter=label=com.docker.compose.project={}", self.project);
         let ids =
             self.query("ps", &["--all", "--quiet", &of_project, "--filter=label=com.docker.compose.oneoff=False"])?;
-        let (command, ids) = ("container inspect", ids.split_whitespace().collect::<Vec<_>>());
+        let command = "container inspect";
+        let ids = ids.split_whitespace().collect::<Vec<_>>();
         if ids.is_empty() {
             return Ok(Vec::new());
         }

@@ -133,7 +133,8 @@ impl ContainerMonitor {
             ApplicationState::Failed(service, problem) => {
                 if let Some(container) = containers.iter().find(|container| container.service() == service) {
                     client.show_log(&container.id);
-                    let checks = container.state["Health"]["Log"].as_array().filter(|_| container.is_failing());
+                    let checks =
+                        if container.is_failing() { container.state["Health"]["Log"].as_array() } else { None };
                     if let Some(output) = checks.and_then(|checks| checks.last()?["Output"].as_str()) {
                         tracing::warn!("the health check of {service} says: {}", output.trim());
                     }

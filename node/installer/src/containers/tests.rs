@@ -20,7 +20,8 @@ impl Machine {
     /// A machine whose current release of `shop` has the one service `web`.
     fn with_service(service: &Value) -> Self {
         let scratch = tempfile::tempdir().expect("a directory");
-        let (apps, state) = (scratch.path().join("apps"), scratch.path().join("state"));
+        let apps = scratch.path().join("apps");
+        let state = scratch.path().join("state");
         let tree = apps.join("shop/releases/1");
         fs::create_dir_all(tree.join("files")).expect("writable");
         symlink("releases/1", apps.join("shop/current")).expect("a link");
@@ -70,7 +71,8 @@ fn the_engine_gets_the_machines_name_for_an_image_and_a_read_only_copy_of_a_file
 #[test]
 fn only_the_permissions_of_the_product_itself_count() {
     let machine = Machine::with_service(&json!({ "privileged": true, "pid": "host" }));
-    let (application, path) = (&machine.application, machine.tree.join("containers.toml"));
+    let application = &machine.application;
+    let path = machine.tree.join("containers.toml");
     let accept = || application.accept(&read_permissions(&path, &application.product)?);
     assert!(matches!(accept(), Err(ContainersError::NotAllowed(missing)) if missing == ["pid=host", "privileged"]));
     machine.put("containers.toml", "allow.other = ['privileged']\nallow.shop = ['pid=host']");
@@ -88,7 +90,8 @@ fn no_link_of_a_release_or_of_the_node_is_followed() {
     symlink("/", machine.tree.join("files/root")).expect("a link");
     assert!(matches!(machine.accept(), Err(ContainersError::Io { .. })));
 
-    let (machine, other) = (Machine::with_service(&json!({})), Machine::with_service(&json!({})));
+    let machine = Machine::with_service(&json!({}));
+    let other = Machine::with_service(&json!({}));
     let replace = |path: PathBuf, target: PathBuf| fs::remove_file(&path).and_then(|()| symlink(target, path));
     replace(machine.tree.join("config.json"), other.tree.join("config.json")).expect("a link");
     assert!(matches!(machine.accept(), Err(ContainersError::InvalidImage(_))));
@@ -107,7 +110,8 @@ fn the_node_sets_no_variable_of_the_client() {
 fn a_release_cannot_claim_a_layer_that_it_does_not_have() {
     let machine = Machine::with_service(&json!({}));
     let archive = || {
-        let (release, mut bytes) = (machine.accept().expect("accepted"), Vec::new());
+        let release = machine.accept().expect("accepted");
+        let mut bytes = Vec::new();
         let is_complete = release.images[0].write_archive(&release.tree, &mut bytes).is_ok();
         let mut archive = tar::Archive::new(&bytes[..]);
         let mut entries = archive.entries().expect("a tar").map(|entry| entry.expect("an entry"));
@@ -160,7 +164,8 @@ fn the_verdict_names_the_service_that_has_failed() {
     use ContainerProblem::{Ended, Missing, Restarted, Unhealthy};
     let depends_on = json!({ "migrate": { "condition": "service_completed_successfully" } });
     let model = json!({ "services": { "web": { "depends_on": depends_on }, "migrate": {} } });
-    let (web, name) = (|status, health, restarts| container("web", status, health, 0, restarts), || "web".to_owned());
+    let web = |status, health, restarts| container("web", status, health, 0, restarts);
+    let name = || "web".to_owned();
     for (other, job_status, expected) in [
         (web("running", "healthy", 0), 0, Healthy),
         (web("running", "", 0), 0, Healthy),
@@ -185,7 +190,8 @@ fn a_container_that_was_unhealthy_before_the_start_gets_one_chance_to_recover() 
     let model = json!({ "services": { "web": {} } });
     let web = |health| [container("web", "running", health, 0, 4)];
     let failed = ApplicationState::Failed("web".to_owned(), ContainerProblem::Unhealthy);
-    let (now, mut monitor) = (Instant::now(), ContainerMonitor::new(&model, &web("unhealthy")));
+    let now = Instant::now();
+    let mut monitor = ContainerMonitor::new(&model, &web("unhealthy"));
     assert_eq!(monitor.evaluate(&web("unhealthy"), now), ApplicationState::Starting("web".to_owned()));
     assert_eq!(monitor.evaluate(&web("unhealthy"), now + Duration::from_secs(3_600)), failed);
     assert_eq!(monitor.evaluate(&web("healthy"), now), ApplicationState::Healthy);

@@ -16,7 +16,8 @@ use super::*;
 
 /// The digests and file status that unpacking records for the files of a tree.
 pub(crate) fn files_in(tree: &Path) -> FileDigests {
-    let (mut files, mut open) = (FileDigests::new(), vec![tree.to_owned()]);
+    let mut files = FileDigests::new();
+    let mut open = vec![tree.to_owned()];
     while let Some(path) = open.pop() {
         let look = FileStat::at(&path).expect("there");
         match look.kind {

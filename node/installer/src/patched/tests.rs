@@ -76,7 +76,8 @@ fn an_installed_tree_and_a_patch_make_the_tree_that_the_artifact_has() {
     let other = temporary();
     let whole = InstallDir::new(other.path());
     stage(&whole, &update.new);
-    let (patched, name) = (update.tree(&update.step.to), release_dir(&update.step.to));
+    let patched = update.tree(&update.step.to);
+    let name = release_dir(&update.step.to);
     let unpacked = other.path().join("releases").join(&name);
     assert_eq!(read(&patched), read(&unpacked));
     assert_eq!(stats(&patched), stats(&unpacked));
@@ -138,7 +139,8 @@ fn a_read_only_tree_shares_unchanged_files_and_never_reads_them_again() {
     let mut update = PatchFixture::new();
     update.directory = update.directory.with_read_only(true);
     update.apply().expect("patched");
-    let (old, new) = (&update.step.from, &update.step.to);
+    let old = &update.step.from;
+    let new = &update.step.to;
     let id = |release: &Release, file: &str| FileStat::at(&update.tree(release).join(file)).expect("there").id;
     assert_eq!(id(old, "sparse"), id(new, "sparse"));
     assert_ne!(id(old, "layer.gz"), id(new, "layer.gz"));

@@ -198,7 +198,8 @@ fn a_rollback_shares_the_settings_that_were_saved_last() {
 fn a_program_finds_its_file_at_every_step_of_sharing_it() {
     let bed = Bed::new(&[]);
     bed.install("1-a", &FILES);
-    let (root, settings) = (bed.root(), bed.root().join("releases/1-a/defaults.ini"));
+    let root = bed.root();
+    let settings = bed.root().join("releases/1-a/defaults.ini");
     let missed = Arc::new(AtomicBool::new(false));
     let told = missed.clone();
     steps::listen(move |step| {
@@ -408,7 +409,8 @@ fn what_cannot_be_shared_is_refused_with_all_that_must_be_changed() {
     let bed = Bed::at(other_users_directory(), &["defaults.ini"]);
     bed.as_node(|| bed.install("1-a", &FILES));
     // The program is root's, and so is what it makes.
-    let (data, store) = (bed.root().join("releases/1-a/data"), bed.root().join("shared"));
+    let data = bed.root().join("releases/1-a/data");
+    let store = bed.root().join("shared");
     fs::create_dir(&data).expect("writable");
     chown(&store, Some(0), Some(0)).expect("root may");
     let bed = bed.sharing(&["defaults.ini", "plugins/", "data/"]);

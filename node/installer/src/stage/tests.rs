@@ -20,7 +20,8 @@ fn fetched(store: &Store) -> (std::sync::Arc<ArtifactHandle>, Release) {
     let artifact = store.begin(manifest).expect("room on the disk");
     for piece in manifest.indices() {
         let block = BlockRange::new(manifest.offset_of(piece), manifest.length_of(piece)).expect("a valid block");
-        let (start, end) = (block.offset, block.end());
+        let start = block.offset;
+        let end = block.end();
         let part = usize::try_from(start).expect("small")..usize::try_from(end).expect("small");
         let peer = PeerId::from_bytes(&[1; 8]).expect("in bounds");
         let _ = artifact.write_block_from(&peer, block, &bytes[part]).expect("written");

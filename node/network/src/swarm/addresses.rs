@@ -123,7 +123,10 @@ pub(super) fn ip(address: &Multiaddr) -> Option<IpAddr> {
 /// Peers are not asked which address they observed. The dialled node uses the IP address that it observes itself, so
 /// that no number of peers can invent an address. Only the port is taken from the announcement.
 fn nat_translated(announced: &[Multiaddr], remote: &Multiaddr) -> Vec<Multiaddr> {
-    let Some(seen) = ip(remote).filter(|_| !is_local(remote)) else { return Vec::new() };
+    let Some(seen) = ip(remote) else { return Vec::new() };
+    if is_local(remote) {
+        return Vec::new();
+    }
     if announced.iter().any(|address| ip(address) == Some(seen)) {
         return Vec::new();
     }
@@ -182,7 +185,8 @@ mod tests {
 
     #[test]
     fn a_peer_cannot_announce_foreign_or_unlimited_addresses() {
-        let (peer, other) = (PeerId::random(), PeerId::random());
+        let peer = PeerId::random();
+        let other = PeerId::random();
         let remote = address("/ip4/198.51.100.2/tcp/7");
         let mut announced = vec![
             address("/ip4/127.0.0.1/tcp/1"),

@@ -134,7 +134,9 @@ impl DialTable {
             return DialStep::default();
         }
         let mut errors = Vec::new();
-        let (mut tcp, mut tcp_v6, mut quic) = (Vec::new(), Vec::new(), Vec::new());
+        let mut tcp = Vec::new();
+        let mut tcp_v6 = Vec::new();
+        let mut quic = Vec::new();
         for text in addresses.iter().take(MAX_PEER_ADDRESSES) {
             match parse(text) {
                 Ok((_, Some(named), _)) if named != peer => {
@@ -302,7 +304,9 @@ mod tests {
 
     #[test]
     fn quic_waits_for_tcp() {
-        let (mut dials, now, peer) = (DialTable::default(), Instant::now(), PeerId::random());
+        let mut dials = DialTable::default();
+        let now = Instant::now();
+        let peer = PeerId::random();
         let addresses = texts(&["/ip4/192.0.2.1/udp/1/quic-v1", "/ip4/192.0.2.1/tcp/1"]);
         let started = dials.start(peer, addresses, now);
         assert_eq!(started.dials.len(), 1);
@@ -314,7 +318,8 @@ mod tests {
 
     #[test]
     fn all_nodes_dial_a_bootstrap_peer_over_the_same_ip_version() {
-        let (now, peer) = (Instant::now(), PeerId::random());
+        let now = Instant::now();
+        let peer = PeerId::random();
         let addresses = texts(&["/ip4/192.0.2.1/udp/1/quic-v1", "/ip6/2001:db8::1/tcp/1", "/ip4/192.0.2.1/tcp/1"]);
         let turns = |mut dials: DialTable| {
             let first = dials.start(peer, addresses.clone(), now).dials[0].connection_id();
@@ -344,7 +349,9 @@ mod tests {
 
     #[test]
     fn quic_follows_a_failure_of_tcp_and_only_then_the_dial_has_failed() {
-        let (mut dials, now, peer) = (DialTable::default(), Instant::now(), PeerId::random());
+        let mut dials = DialTable::default();
+        let now = Instant::now();
+        let peer = PeerId::random();
         let addresses = texts(&["/ip4/192.0.2.1/tcp/1", "/ip4/192.0.2.1/udp/1/quic-v1"]);
         let first = dials.start(peer, addresses.clone(), now).dials[0].connection_id();
         let second = dials.on_failed(first, ["refused".to_owned()]);
@@ -361,7 +368,9 @@ mod tests {
 
     #[test]
     fn a_node_that_refuses_admission_is_not_dialled_at_another_address() {
-        let (mut dials, now, peer) = (DialTable::default(), Instant::now(), PeerId::random());
+        let mut dials = DialTable::default();
+        let now = Instant::now();
+        let peer = PeerId::random();
         let addresses = texts(&["/ip4/192.0.2.1/tcp/1", "/ip4/192.0.2.1/udp/1/quic-v1"]);
         let connection = dials.start(peer, addresses, now).dials[0].connection_id();
         dials.on_refused(connection, Refusal::TicketClosed);
@@ -372,7 +381,9 @@ mod tests {
 
     #[test]
     fn a_wrong_peer_at_one_address_does_not_hide_the_others() {
-        let (mut dials, now, peer) = (DialTable::default(), Instant::now(), PeerId::random());
+        let mut dials = DialTable::default();
+        let now = Instant::now();
+        let peer = PeerId::random();
         let addresses = texts(&["/ip4/192.168.1.5/tcp/1", "/ip4/192.0.2.1/tcp/1"]);
         let first = dials.start(peer, addresses, now).dials[0].connection_id();
         let taken = "/ip4/192.168.1.5/tcp/1".parse().expect("an address");
@@ -385,7 +396,9 @@ mod tests {
 
     #[test]
     fn a_peer_being_dialled_is_not_dialled_again() {
-        let (mut dials, now, peer) = (DialTable::default(), Instant::now(), PeerId::random());
+        let mut dials = DialTable::default();
+        let now = Instant::now();
+        let peer = PeerId::random();
         assert_eq!(dials.start(peer, texts(&["/ip4/192.0.2.1/tcp/1"]), now).dials.len(), 1);
         let again = dials.start(peer, texts(&["/ip4/192.0.2.2/tcp/1"]), now);
         assert!(again.dials.is_empty() && again.input.is_none());
@@ -402,7 +415,8 @@ mod tests {
 
     #[test]
     fn a_connection_without_a_session_is_a_failed_dial() {
-        let (mut dials, now) = (DialTable::default(), Instant::now());
+        let mut dials = DialTable::default();
+        let now = Instant::now();
         let connection = dials.start(PeerId::random(), texts(&["/ip4/192.0.2.1/tcp/1"]), now).dials[0].connection_id();
         dials.on_established(connection);
         dials.record_error(connection, "not one of us".to_owned());
@@ -412,7 +426,9 @@ mod tests {
 
     #[test]
     fn a_session_ends_the_dial_without_a_report() {
-        let (mut dials, now, peer) = (DialTable::default(), Instant::now(), PeerId::random());
+        let mut dials = DialTable::default();
+        let now = Instant::now();
+        let peer = PeerId::random();
         let connection = dials.start(peer, texts(&["/ip4/192.0.2.1/tcp/1"]), now).dials[0].connection_id();
         dials.on_established(connection);
         dials.on_session_up(&peer);

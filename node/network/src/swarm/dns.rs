@@ -95,7 +95,8 @@ async fn dial_name(
 ) -> io::Result<PeerConnection> {
     let ips = name.resolve().await?;
     let dials = ips.into_iter().zip(0..).map(|(ip, index)| {
-        let (inner, address) = (Arc::clone(&inner), address.replace(name.position, |_| Some(ip.into())));
+        let inner = Arc::clone(&inner);
+        let address = address.replace(name.position, |_| Some(ip.into()));
         async move {
             tokio::time::sleep(NEXT_DIAL_DELAY * index).await;
             let address = address.ok_or_else(|| io::Error::other("the name is not in the address"))?;

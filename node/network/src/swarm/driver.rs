@@ -249,7 +249,8 @@ impl SwarmDriver {
         let step = if let DialError::WrongPeerId { obtained, address } = error {
             let address = split_peer(address.clone()).0;
             if let Some(expected) = expected {
-                let (expected, found) = (translate::peer_to_protocol(&expected), translate::peer_to_protocol(obtained));
+                let expected = translate::peer_to_protocol(&expected);
+                let found = translate::peer_to_protocol(obtained);
                 self.emit(SwarmInput::WrongPeer { expected, found, address: address.to_string() });
             }
             self.dials.on_wrong_peer(connection, &address, errors.pop().unwrap_or_default())

@@ -50,7 +50,9 @@ pub(super) struct InboundLimit {
 
 impl InboundLimit {
     pub(super) fn new(capacity: usize, exempt: HashSet<PeerId>) -> Self {
-        let (open, random, closing) = (HashMap::new(), RandomState::new(), VecDeque::new());
+        let open = HashMap::new();
+        let random = RandomState::new();
+        let closing = VecDeque::new();
         Self { exempt, capacity, open, arrivals: 0, random, closing }
     }
 
@@ -130,7 +132,8 @@ mod tests {
 
     fn connect(behaviour: &mut InboundLimit, number: usize, peer: PeerId, remote: &str) {
         let address = |text: &str| text.parse().expect("a valid multiaddress");
-        let (local, remote) = (address("/ip4/192.0.2.9/tcp/1"), address(remote));
+        let local = address("/ip4/192.0.2.9/tcp/1");
+        let remote = address(remote);
         behaviour.handle_established_inbound_connection(id(number), peer, &local, &remote).expect("nobody is refused");
     }
 

@@ -135,7 +135,9 @@ impl PeerLinks {
 
     /// Returns the next action on this peer's connections. Call repeatedly until the result is `None`.
     pub(super) fn next_action(&mut self, now: Instant) -> Option<LinkAction> {
-        let (chooser, session, opening) = (self.chooser, self.has_session(), self.is_opening());
+        let chooser = self.chooser;
+        let session = self.has_session();
+        let opening = self.is_opening();
         self.links.iter_mut().find_map(|link| {
             let close = match &link.phase {
                 LinkPhase::Failed(reason) => Some(reason.clone()),

@@ -70,10 +70,12 @@ mod tests {
     #[tokio::test]
     async fn connections_end_with_their_address_and_no_others_do() {
         let own = OwnAddresses::default();
-        let (lost, kept) = (IpAddr::from([192, 0, 2, 1]), IpAddr::from([192, 0, 2, 2]));
+        let lost = IpAddr::from([192, 0, 2, 1]);
+        let kept = IpAddr::from([192, 0, 2, 2]);
         let (remote, local) = tokio::io::duplex(64);
         let (mut other_remote, other_local) = tokio::io::duplex(64);
-        let (mut first, mut second) = (own.bind(lost, local.compat()), own.bind(kept, other_local.compat()));
+        let mut first = own.bind(lost, local.compat());
+        let mut second = own.bind(kept, other_local.compat());
         let reading = tokio::spawn(async move { first.read(&mut [0; 8]).await });
         own.on_lost(lost);
         let error = reading.await.expect("no panic").expect_err("the address is gone");

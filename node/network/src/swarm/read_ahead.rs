@@ -49,7 +49,8 @@ impl<S> ReadAhead<S> {
         } else {
             self.small_reads = 0;
         }
-        (self.start, self.end) = (0, 0);
+        self.start = 0;
+        self.end = 0;
     }
 }
 

@@ -257,7 +257,8 @@ pub(super) async fn run<S>(
     }
     let peer = handle.peer.clone();
     let SessionOrigin { endpoint, member, .. } = origin;
-    let (address, outbound) = (address_of(&endpoint), endpoint.is_dialer());
+    let address = address_of(&endpoint);
+    let outbound = endpoint.is_dialer();
     if context.inputs.send(SwarmInput::Connected { peer: peer.clone(), address, outbound, member }).await.is_ok() {
         context.counters.begin_session(&peer);
         let reason = run_loops(&context, &handle, &endpoint, control, data).await;

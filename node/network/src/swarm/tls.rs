@@ -83,7 +83,8 @@ impl TlsUpgrade {
     /// validated.
     pub(super) fn with_certificates(provider: CryptoProvider, own: CertifiedKey) -> Result<Self, TlsError> {
         let prefers_own_order = provider.cipher_suites.first() == Some(&cipher_suite::TLS13_CHACHA20_POLY1305_SHA256);
-        let (provider, own) = (Arc::new(provider), Arc::new(SingleCertAndKey::from(own)));
+        let provider = Arc::new(provider);
+        let own = Arc::new(SingleCertAndKey::from(own));
 
         let mut client = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&rustls::version::TLS13])?

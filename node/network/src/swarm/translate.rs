@@ -60,7 +60,7 @@ pub(super) fn address_inputs(
     let announced: Vec<Multiaddr> = own.iter().filter_map(|text| text.parse().ok()).collect();
     let source = DiscoverySource::Identify { remote: address_of(endpoint) };
     // If this node has dialled from another port, the peer does not see the listening port.
-    let seen = seen_at.parse::<Multiaddr>().ok().filter(|_| !is_dialled_from(endpoint, PortUse::New));
+    let seen = if is_dialled_from(endpoint, PortUse::New) { None } else { seen_at.parse::<Multiaddr>().ok() };
     let seen = seen.map(|address| SwarmInput::ObservedAt { peer: peer.clone(), address: address.to_string() });
     [discovered(peer, &announced, endpoint.get_remote_address(), source), seen]
 }
@@ -137,7 +137,8 @@ mod tests {
 
     #[test]
     fn mdns_results_are_grouped_by_peer_and_exclude_this_node() {
-        let (own, other) = (PeerId::random(), PeerId::random());
+        let own = PeerId::random();
+        let other = PeerId::random();
         let address = |text: &str, peer: &PeerId| format!("{text}/p2p/{peer}").parse().expect("a valid multiaddress");
         let found = vec![
             (other, address("/ip4/192.168.1.4/tcp/1", &other)),

@@ -79,7 +79,8 @@ pub(super) fn build(
     let tls = tls::TlsUpgrade::new(keypair).map_err(|error| error.to_string())?;
 
     let counters = Arc::clone(counters);
-    let (at_tcp, at_quic) = (admission.clone(), admission.clone());
+    let at_tcp = admission.clone();
+    let at_quic = admission.clone();
     let over_tcp = StrictPortReuse::new(tcp::Config::new().nodelay(true))
         .map(move |stream, _| {
             enable_keep_alive(&stream.0);

@@ -205,7 +205,8 @@ mod tests {
     #[tokio::test]
     async fn a_full_frame_is_sent_at_once_with_the_pending_bytes() {
         let mut writer = WriteCoalescer::new(FakeSocket { room: usize::MAX, ..FakeSocket::default() });
-        let (prefix, frame) = (vec![1; MIN_PREFIX_BYTES], vec![2; MAX_BYTES]);
+        let prefix = vec![1; MIN_PREFIX_BYTES];
+        let frame = vec![2; MAX_BYTES];
         writer.write_all(&prefix).await.expect("there is room");
         writer.write_all(&frame).await.expect("there is room");
         let buffered = lock(&writer.0);

@@ -125,7 +125,8 @@ impl WebSeedClient {
         }
         let request = self.client.get(&self.base)?.get(self.url(path)).headers(headers);
         let response = http_client::send(request).await?;
-        let (status, etag) = (response.status(), response.headers().get(ETAG).cloned());
+        let status = response.status();
+        let etag = response.headers().get(ETAG).cloned();
         let body = if status == StatusCode::OK { read_body(response, path, max_bytes).await? } else { Vec::new() };
         Ok(WebFileResponse { status, etag, body })
     }

@@ -68,7 +68,8 @@ impl WebSeedClient {
 
     /// Returns the received key that decrypts `piece`, the first piece of `artifact`; `None` if no received key does.
     async fn matching_key(&self, artifact: Digest, piece: &Arc<[u8]>) -> Option<ArtifactKey> {
-        let (backend, piece) = (Arc::clone(&self.backend), Arc::clone(piece));
+        let backend = Arc::clone(&self.backend);
+        let piece = Arc::clone(piece);
         blocking(move || backend.matching_key(&artifact, &piece)).await
     }
 
@@ -105,7 +106,8 @@ impl WebSeedClient {
                 "it does not have the artifact, or this machine's ticket is for other products".to_owned()
             ));
         };
-        let (backend, id) = (Arc::clone(&self.backend), self.id.clone());
+        let backend = Arc::clone(&self.backend);
+        let id = self.id.clone();
         blocking(move || backend.receive_key(&id, &artifact, key, admission.voucher)).await;
         Some(Ok(()))
     }

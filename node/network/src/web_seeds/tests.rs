@@ -64,9 +64,11 @@ fn respond(behaviour: ServerBehaviour, path: &str, headers: &HeaderMap) -> HttpR
         let builder = builder.status(200).header(header::CONTENT_TYPE, "text/html; charset=utf-8");
         return builder.body(Body::from_stream(page)).expect("valid");
     }
-    let (body, range) = (body(), headers.get(header::RANGE).and_then(|value| value.to_str().ok()));
+    let body = body();
+    let range = headers.get(header::RANGE).and_then(|value| value.to_str().ok());
     let (start, end) = range.and_then(|range| range.strip_prefix("bytes=")?.split_once('-')).expect("a range");
-    let (start, end): (usize, usize) = (start.parse().expect("a number"), end.parse().expect("a number"));
+    let start: usize = start.parse().expect("a number");
+    let end: usize = end.parse().expect("a number");
     if behaviour == ServerBehaviour::IgnoresRanges {
         return builder.status(200).body(Body::from(body)).expect("valid");
     }
@@ -117,7 +119,8 @@ impl WebSeedBackend for FakeBackend {
     fn store_block(&self, peer: &PeerId, artifact: &Digest, block: BlockRange, bytes: &[u8]) -> Vec<SwarmInput> {
         let start = usize::try_from(block.offset).expect("small");
         assert_eq!(bytes, &body()[start..start + bytes.len()], "the bytes of {block:?}");
-        let (peer, artifact) = (peer.clone(), *artifact);
+        let peer = peer.clone();
+        let artifact = *artifact;
         vec![SwarmInput::BlockArrived { peer, artifact, block, outcome: BlockOutcome::Stored { attempt: 0 } }]
     }
 
@@ -160,7 +163,8 @@ impl WebSeedFixture {
     fn at(url: &str, keys: &[ArtifactKey]) -> Self {
         let backend: Arc<dyn WebSeedBackend> = Arc::new(FakeBackend { keys: Mutex::new(keys.to_vec()) });
         let (sender, inputs) = mpsc::channel(64);
-        let (id, stop) = (id_of(url), CancellationToken::new());
+        let id = id_of(url);
+        let stop = CancellationToken::new();
         let seeds = WebSeedClients::new([(id.clone(), url.parse().expect("a URL"))], &backend, &sender, &stop);
         Self { seeds, id, inputs, _stop: stop.drop_guard() }
     }

@@ -15,7 +15,8 @@ fn names(directory: &Path) -> Vec<OsString> {
 fn a_reader_sees_the_old_bytes_or_the_new_ones() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let path = directory.path().join("state");
-    let (old, new) = (vec![1u8; 100_000], vec![2u8; 150_000]);
+    let old = vec![1u8; 100_000];
+    let new = vec![2u8; 150_000];
     write(&path, &old, 0o600).expect("written");
     let done = AtomicBool::new(false);
     let start = Barrier::new(2);
@@ -138,7 +139,8 @@ fn a_directory_that_the_system_does_not_make_is_no_endless_task() {
 #[test]
 fn a_tree_is_removed_without_following_its_links() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let (tree, outside) = (directory.path().join("tree"), directory.path().join("outside"));
+    let tree = directory.path().join("tree");
+    let outside = directory.path().join("outside");
     make_dirs(&tree.join("deep")).expect("made");
     fs::write(&outside, b"stays").expect("written");
     std::os::unix::fs::symlink(&outside, tree.join("deep/link")).expect("a link");

@@ -275,7 +275,9 @@ fn explain_denial(path: &Path) -> Option<String> {
     let refuses = |entry: &&Path| access(*entry, Access::WRITE_OK).is_err();
     let entry = [first].into_iter().chain(entries.next()).find(refuses).unwrap_or(first);
     let found = fs::metadata(entry).ok()?;
-    let (user, entry, mode) = (user_name(geteuid().as_raw()), entry.display(), found.mode() & 0o7777);
+    let user = user_name(geteuid().as_raw());
+    let entry = entry.display();
+    let mode = found.mode() & 0o7777;
     if is_root() {
         return Some(format!(
             "modes do not stop root, so SELinux, AppArmor, a container or the server of a network share forbids it; '{entry}' has mode {mode:04o}"
@@ -322,7 +324,8 @@ mod tests {
     #[ignore = "needs root"]
     fn a_user_cannot_pass_off_a_file_of_root_as_the_database() {
         let directory = other_users_directory();
-        let (settings, database) = (directory.path().join("updraft.toml"), directory.path().join("state.db"));
+        let settings = directory.path().join("updraft.toml");
+        let database = directory.path().join("state.db");
         fs::write(&settings, "# written by root, as the guides say\n").expect("writable");
         as_owner(directory.path(), || fs::rename(&settings, &database)).expect("it is his directory");
         let owner = || other_owner(directory.path());
@@ -364,7 +367,8 @@ mod tests {
     #[test]
     #[ignore = "needs root"]
     fn a_refusal_names_the_user_and_what_keeps_it_out() {
-        let (directory, theirs) = (other_users_directory(), tempfile::tempdir().expect("a directory"));
+        let directory = other_users_directory();
+        let theirs = tempfile::tempdir().expect("a directory");
         fs::set_permissions(theirs.path(), fs::Permissions::from_mode(0o700)).expect("writable");
         let secret = theirs.path().join("key.pem");
         let text = as_owner(directory.path(), || explain(&secret, &fs::read(&secret).expect_err("not theirs")));

@@ -99,7 +99,8 @@ pub fn set_up(is_podman: bool) -> Result<bool, String> {
 /// Creates the user of the containers, whose own systemd offers Podman's socket. Returns the user's id.
 fn set_up_podman() -> Result<String, String> {
     run("podman --version")?;
-    let (user, home) = (PODMAN_USER, format!("/var/lib/{PODMAN_USER}"));
+    let user = PODMAN_USER;
+    let home = format!("/var/lib/{PODMAN_USER}");
     if run(&format!("id -u {user}")).is_err() {
         // A system user would get no subordinate ids, which containers need for their own users.
         run(&format!("useradd --user-group --no-create-home --home-dir {home} --shell /usr/sbin/nologin {user}"))?;

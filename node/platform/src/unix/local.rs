@@ -121,7 +121,7 @@ impl ControlListener {
     /// If the socket cannot be created.
     pub fn restore(&mut self) -> io::Result<bool> {
         let exists = self.socket.try_exists().unwrap_or(true);
-        if let Some(data_dir) = self.socket.parent().filter(|_| !exists) {
+        if !exists && let Some(data_dir) = self.socket.parent() {
             *self = Self::bind(data_dir)?;
         }
         Ok(!exists)

@@ -49,7 +49,8 @@ impl DiskLocation {
     /// show the whole directory, and the relative paths of subdirectories that are mounted on their own (a container
     /// may mount just one release).
     pub(super) fn seen_in(&self, list: &[u8]) -> (Vec<PathBuf>, Vec<PathBuf>) {
-        let (mut points, mut parts) = (Vec::new(), Vec::new());
+        let mut points = Vec::new();
+        let mut parts = Vec::new();
         for mount in parse(list).into_iter().filter(|mount| mount.device == self.device) {
             if let Ok(below) = self.path.strip_prefix(&mount.root) {
                 points.push(mount.point.join(below));
@@ -148,7 +149,7 @@ pub(super) fn unescape_path(text: &[u8]) -> PathBuf {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text;
     while let [first, more @ ..] = rest {
-        let escaped = more.get(..3).filter(|_| *first == b'\\').and_then(|digits| str::from_utf8(digits).ok());
+        let escaped = if *first == b'\\' { more.get(..3).and_then(|digits| str::from_utf8(digits).ok()) } else { None };
         if let Some(byte) = escaped.and_then(|digits| u8::from_str_radix(digits, 8).ok()) {
             bytes.push(byte);
             rest = &more[3..];

@@ -125,8 +125,8 @@ impl TrustedOwners {
                 found => found?,
             };
             if !self.0.contains(&found.uid()) {
-                let (problem, command) =
-                    (format!("belongs to user {}", found.uid()), format!("chown root {}", current.display()));
+                let problem = format!("belongs to user {}", found.uid());
+                let command = format!("chown root {}", current.display());
                 return Ok(Some(UnsafeDirectory { path: current, problem, command }));
             }
             if found.is_symlink() {
@@ -177,7 +177,8 @@ mod tests {
     #[test]
     fn a_directory_in_which_others_write_is_refused_with_what_repairs_it() {
         let (_scratch, root, owners) = own_directory();
-        let (app, inside) = (root.join("app"), root.join("app/releases"));
+        let app = root.join("app");
+        let inside = root.join("app/releases");
         fs::create_dir_all(&inside).expect("writable");
         for path in [&inside, &app] {
             set_mode(path, 0o755);

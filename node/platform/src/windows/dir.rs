@@ -201,7 +201,8 @@ impl Dir {
     ///
     /// If the entry cannot be moved.
     pub fn rename(&self, path: &[u8], to: &Self, new: &[u8]) -> io::Result<()> {
-        let (from, to) = (self.pin(path)?, to.pin(new)?);
+        let from = self.pin(path)?;
+        let to = to.pin(new)?;
         file::rename(&from.path, &to.path)?;
         emit_step(|| DiskStep::Rename { from: from.path.clone(), to: to.path.clone() });
         Ok(())

@@ -54,7 +54,8 @@ impl FileExt for File {
     fn write_all_at(&self, mut bytes: &[u8], mut offset: u64) -> io::Result<()> {
         while !bytes.is_empty() {
             let written = self.seek_write(bytes, offset)?;
-            (bytes, offset) = (&bytes[written..], offset + written as u64);
+            bytes = &bytes[written..];
+            offset = offset + written as u64;
         }
         Ok(())
     }
@@ -77,7 +78,8 @@ impl FileStat {
     ///
     /// If the system cannot inspect the file.
     pub fn of(file: &File) -> io::Result<Self> {
-        let (metadata, identity) = (file.metadata()?, windows::identify(file)?);
+        let metadata = file.metadata()?;
+        let identity = windows::identify(file)?;
         let kind = match metadata.file_type() {
             kind if kind.is_symlink() => FileKind::Link,
             kind if kind.is_dir() => FileKind::Directory,
@@ -221,7 +223,8 @@ pub fn is_exposed(path: &Path) -> bool {
 
 /// The commands that close an exposed path to other users, in PowerShell.
 pub fn make_private_command(path: &Path) -> String {
-    let (rights, path) = (if path.is_dir() { "(OI)(CI)F" } else { "F" }, path.display());
+    let rights = if path.is_dir() { "(OI)(CI)F" } else { "F" };
+    let path = path.display();
     let grants = ["18", "32-544"].map(|sid| format!("'*S-1-5-{sid}:{rights}'")).join(" ");
     format!("icacls '{path}' /reset; icacls '{path}' /inheritance:r /grant {grants} '*S-1-3-4:{rights}'")
 }

@@ -38,7 +38,9 @@ pub fn allow(listen: &[String], servers: &[SocketAddr], mdns: bool) {
     if !is_service() {
         return;
     }
-    let (needed, stored, program) = (FirewallRule::needed(listen, servers, mdns), stored_rules(), own_executable());
+    let needed = FirewallRule::needed(listen, servers, mdns);
+    let stored = stored_rules();
+    let program = own_executable();
     let program = program.to_string_lossy();
     let program = program.trim_start_matches(r"\\?\");
     let is_own = |rule: &String| rule.contains(&format!("|App={program}|"));
@@ -58,7 +60,8 @@ pub fn allow(listen: &[String], servers: &[SocketAddr], mdns: bool) {
 /// service.
 pub fn missing_rules(data_dir: &Path, listen: &[String], servers: &[SocketAddr], mdns: bool) -> Option<Vec<String>> {
     service_data_dir().filter(|own| own == data_dir && super::service::is_enabled_and_active(NAME))?;
-    let (needed, stored) = (FirewallRule::needed(listen, servers, mdns), stored_rules());
+    let needed = FirewallRule::needed(listen, servers, mdns);
+    let stored = stored_rules();
     let missing = needed.iter().filter(|rule| !stored.iter().any(|stored| rule.is_covered_by(stored)));
     Some(missing.map(ToString::to_string).collect())
 }

@@ -82,7 +82,8 @@ pub fn connect(data_dir: &Path, idle_timeout: Duration) -> io::Result<Connection
 
 impl Connection {
     fn wait<T>(&mut self, operation: impl AsyncFnOnce(&mut NamedPipeClient) -> io::Result<T>) -> io::Result<T> {
-        let (pipe, idle_timeout) = (&mut self.pipe, self.idle_timeout);
+        let pipe = &mut self.pipe;
+        let idle_timeout = self.idle_timeout;
         self.runtime.block_on(async { timeout(idle_timeout, operation(pipe)).await? })
     }
 }
@@ -193,7 +194,8 @@ impl ControlListener {
     ///
     /// If the socket cannot be created.
     pub fn bind(data_dir: &Path) -> io::Result<Self> {
-        let ((name, next), file) = (create_pipe()?, socket_path(data_dir));
+        let (name, next) = create_pipe()?;
+        let file = socket_path(data_dir);
         atomic::write(&file, name.as_bytes(), 0o600)?;
         Ok(Self { name, next, file })
     }

@@ -144,7 +144,9 @@ pub fn request_reload(_: &Child) {
 
 /// Asks the node of this service to stop. Kills a node that does not listen, which is safe at any moment.
 pub fn request_stop(child: &Child) {
-    if let Some(id) = child.id().filter(|_| !launcher_pipe::send(LauncherRequest::Stop)) {
+    if let Some(id) = child.id()
+        && !launcher_pipe::send(LauncherRequest::Stop)
+    {
         // A failure means that the process has exited already.
         let _ = terminate(id);
     }

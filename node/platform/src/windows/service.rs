@@ -98,7 +98,7 @@ async fn stop_one(unit: &str, timeout: Duration) -> Result<(), String> {
 /// Returns the reason if the service control manager refused a request, so that the release has not run. `None`
 /// otherwise.
 pub fn refusal(ended: &CommandOutcome) -> Option<String> {
-    ended.result.as_ref().err().filter(|_| !ended.was_started).cloned()
+    if ended.was_started { None } else { ended.result.as_ref().err().cloned() }
 }
 
 /// Restarts services, one after another, up to the first that fails. A service that has not stopped after half of

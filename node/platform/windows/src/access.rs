@@ -34,7 +34,8 @@ struct SecurityDescriptor(PSECURITY_DESCRIPTOR);
 
 impl SecurityDescriptor {
     fn parse(sddl: &str) -> io::Result<Self> {
-        let (sddl, mut descriptor) = (wide(sddl), null_mut());
+        let sddl = wide(sddl);
+        let mut descriptor = null_mut();
         // SAFETY: the string is NUL-terminated, and `descriptor` is a valid out-pointer.
         let result = unsafe {
             ConvertStringSecurityDescriptorToSecurityDescriptorW(
@@ -52,7 +53,8 @@ impl SecurityDescriptor {
         let mut text = null_mut();
         // SAFETY: the descriptor is valid. `text` is a valid out-pointer, and then a string from a conversion.
         unsafe {
-            let (output, length) = (&raw mut text, null_mut());
+            let output = &raw mut text;
+            let length = null_mut();
             check(ConvertSecurityDescriptorToStringSecurityDescriptorW(
                 self.0,
                 SDDL_REVISION_1,
@@ -89,7 +91,8 @@ impl Drop for SecurityDescriptor {
 ///
 /// Fails if `sddl` is invalid, or the directory exists or cannot be created.
 pub fn create_dir(path: &Path, sddl: &str) -> io::Result<()> {
-    let (path, descriptor) = (wide(path), SecurityDescriptor::parse(sddl)?);
+    let path = wide(path);
+    let descriptor = SecurityDescriptor::parse(sddl)?;
     let attributes = descriptor.attributes();
     // SAFETY: the path is NUL-terminated, and `descriptor` outlives the call.
     check(unsafe { CreateDirectoryW(path.as_ptr(), &raw const attributes) })
@@ -97,10 +100,14 @@ pub fn create_dir(path: &Path, sddl: &str) -> io::Result<()> {
 
 /// The owner and the DACL of an open file or directory, as SDDL.
 pub(crate) fn read_sddl(file: &File) -> io::Result<String> {
-    let (parts, mut descriptor) = (OWNER_SECURITY_INFORMATION | DACL_SECURITY_INFORMATION, null_mut());
+    let parts = OWNER_SECURITY_INFORMATION | DACL_SECURITY_INFORMATION;
+    let mut descriptor = null_mut();
     // SAFETY: the handle is open, and `descriptor` is a valid out-pointer. The null outputs are optional.
     check_code(unsafe {
-        let (owner, group, dacl, sacl) = (null_mut(), null_mut(), null_mut(), null_mut());
+        let owner = null_mut();
+        let group = null_mut();
+        let dacl = null_mut();
+        let sacl = null_mut();
         GetSecurityInfo(file.as_raw_handle(), SE_FILE_OBJECT, parts, owner, group, dacl, sacl, &raw mut descriptor)
     })?;
     SecurityDescriptor(descriptor).to_sddl(parts)
@@ -108,7 +115,10 @@ pub(crate) fn read_sddl(file: &File) -> io::Result<String> {
 
 /// Replaces the DACL of an open file or directory, which then inherits nothing. Its entries inherit the new DACL.
 pub(crate) fn set_dacl(file: &File, sddl: &str) -> io::Result<()> {
-    let (descriptor, mut dacl, mut present, mut defaulted) = (SecurityDescriptor::parse(sddl)?, null_mut(), 0, 0);
+    let descriptor = SecurityDescriptor::parse(sddl)?;
+    let mut dacl = null_mut();
+    let mut present = 0;
+    let mut defaulted = 0;
     // SAFETY: the descriptor is valid, and the other pointers are valid out-pointers.
     check(unsafe { GetSecurityDescriptorDacl(descriptor.0, &raw mut present, &raw mut dacl, &raw mut defaulted) })?;
     let parts = DACL_SECURITY_INFORMATION | PROTECTED_DACL_SECURITY_INFORMATION;
@@ -130,15 +140,23 @@ pub(crate) fn trusted_users() -> io::Result<TrustedUsers> {
 fn administrators() -> io::Result<Vec<String>> {
     // The name of the group depends on the language of Windows. This is its SID, S-1-5-32-544.
     let mut group = [0x0000_0201_u32, 0x0500_0000, 32, 544];
-    let (mut name, mut domain, mut lengths, mut kind) = ([0; 257], [0; 257], [257; 2], 0);
-    let (mut members, mut count, mut total) = (null_mut(), 0, 0);
+    let mut name = [0; 257];
+    let mut domain = [0; 257];
+    let mut lengths = [257; 2];
+    let mut kind = 0;
+    let mut members = null_mut();
+    let mut count = 0;
+    let mut total = 0;
     // SAFETY: `group` is a valid SID, and both buffers have the stated length. Windows allocates `members` with `count`
     // entries, which are read before they are freed.
     unsafe {
-        let (sid, [name_length, domain_length]) = (group.as_mut_ptr().cast(), &mut lengths);
-        let (name, domain) = (name.as_mut_ptr(), domain.as_mut_ptr());
+        let sid = group.as_mut_ptr().cast();
+        let [name_length, domain_length] = &mut lengths;
+        let name = name.as_mut_ptr();
+        let domain = domain.as_mut_ptr();
         check(LookupAccountSidW(null(), sid, name, name_length, domain, domain_length, &raw mut kind))?;
-        let (buffer, read) = (&raw mut members, &raw mut count);
+        let buffer = &raw mut members;
+        let read = &raw mut count;
         check_code(NetLocalGroupGetMembers(null(), name, 0, buffer, u32::MAX, read, &raw mut total, null_mut()))?;
         #[expect(clippy::cast_ptr_alignment, reason = "Windows allocates the buffer for this type")]
         let entries = members.cast::<LOCALGROUP_MEMBERS_INFO_0>();
@@ -154,9 +172,11 @@ fn current_user() -> io::Result<String> {
     check(unsafe { OpenProcessToken(GetCurrentProcess(), TOKEN_QUERY, &raw mut token) })?;
     let token = crate::owned(token)?;
     // Large enough for the longest SID, and aligned for `TOKEN_USER`.
-    let (mut user, mut used) = ([0_usize; 32], 0);
+    let mut user = [0_usize; 32];
+    let mut used = 0;
     let capacity = u32::try_from(size_of_val(&user)).unwrap_or_default();
-    let (handle, buffer) = (token.as_raw_handle(), user.as_mut_ptr().cast());
+    let handle = token.as_raw_handle();
+    let buffer = user.as_mut_ptr().cast();
     // SAFETY: the token is open, and `user` holds `capacity` bytes.
     check(unsafe { GetTokenInformation(handle, TokenUser, buffer, capacity, &raw mut used) })?;
     // SAFETY: `user` now begins with a `TOKEN_USER`, whose SID lies in `user`.

@@ -24,7 +24,8 @@ pub fn report_event(source: &str, id: u32, is_error: bool, is_warning: bool, tex
         (_, true) => EVENTLOG_WARNING_TYPE,
         _ => EVENTLOG_INFORMATION_TYPE,
     };
-    let (source, mut text) = (wide(source), wide(text.replace('\0', " ")));
+    let source = wide(source);
+    let mut text = wide(text.replace('\0', " "));
     if text.len() > MAX_EVENT_CHARS {
         text.truncate(MAX_EVENT_CHARS);
         text.push(0);

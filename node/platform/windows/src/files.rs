@@ -67,7 +67,8 @@ pub fn identify(file: &File) -> io::Result<FileIdentity> {
 ///
 /// Fails if the directory does not exist or its volume cannot be queried.
 pub fn free_bytes(directory: &Path) -> io::Result<u64> {
-    let (directory, mut free) = (wide(directory), 0);
+    let directory = wide(directory);
+    let mut free = 0;
     // SAFETY: the path is NUL-terminated, and `free` is a valid out-pointer.
     check(unsafe { GetDiskFreeSpaceExW(directory.as_ptr(), &raw mut free, null_mut(), null_mut()) })?;
     Ok(free)
@@ -99,8 +100,10 @@ pub fn set_sparse(file: &File) -> io::Result<()> {
 
 /// Sends a file system control code that has no output.
 fn control(file: &File, code: u32, input: &[u8]) -> io::Result<()> {
-    let (length, mut unused) = (u32::try_from(input.len()).map_err(io::Error::other)?, 0);
-    let (handle, input) = (file.as_raw_handle(), input.as_ptr().cast());
+    let length = u32::try_from(input.len()).map_err(io::Error::other)?;
+    let mut unused = 0;
+    let handle = file.as_raw_handle();
+    let input = input.as_ptr().cast();
     // SAFETY: the handle is open, and `input` has `length` bytes.
     check(unsafe { DeviceIoControl(handle, code, input, length, null_mut(), 0, &raw mut unused, null_mut()) })
 }
@@ -113,7 +116,8 @@ fn control(file: &File, code: u32, input: &[u8]) -> io::Result<()> {
 pub fn retry_if_busy<T>(mut operation: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     /// Codes of `winerror.h`: access denied, sharing violation, lock violation, directory not empty.
     const BUSY_ERRORS: [i32; 4] = [5, 32, 33, 145];
-    let (started, [mut delay, max_delay]) = (Instant::now(), BUSY_BACKOFF);
+    let started = Instant::now();
+    let [mut delay, max_delay] = BUSY_BACKOFF;
     loop {
         match operation() {
             Err(error)
@@ -132,7 +136,8 @@ pub fn retry_if_busy<T>(mut operation: impl FnMut() -> io::Result<T>) -> io::Res
 /// lengths of two names, and the names: the substitute name (the target) and the print name (shown to users).
 fn junction_data(print: &[u16]) -> Option<Vec<u8>> {
     let target: Vec<u16> = r"\??\".encode_utf16().chain(print.iter().copied()).collect();
-    let (target_bytes, print_bytes) = (u16::try_from(target.len() * 2).ok()?, u16::try_from(print.len() * 2).ok()?);
+    let target_bytes = u16::try_from(target.len() * 2).ok()?;
+    let print_bytes = u16::try_from(print.len() * 2).ok()?;
     // Four 16-bit fields, and two NUL-terminated names.
     let length = target_bytes.checked_add(print_bytes)?.checked_add(8 + 4)?;
     let numbers = [length, 0, 0, target_bytes, target_bytes + 2, print_bytes];

@@ -45,7 +45,8 @@ impl JobObject {
         limits.BasicLimitInformation.LimitFlags =
             JOB_OBJECT_LIMIT_KILL_ON_JOB_CLOSE | JOB_OBJECT_LIMIT_SILENT_BREAKAWAY_OK;
         let length = u32::try_from(size_of_val(&limits)).unwrap_or_default();
-        let (job, class) = (self.0.as_raw_handle(), JobObjectExtendedLimitInformation);
+        let job = self.0.as_raw_handle();
+        let class = JobObjectExtendedLimitInformation;
         // SAFETY: the job is open, and `limits` has `length` bytes.
         check(unsafe { SetInformationJobObject(job, class, (&raw const limits).cast(), length) })
     }

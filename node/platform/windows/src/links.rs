@@ -17,8 +17,12 @@ pub fn absolute_target(directory: &Path, target: &Path) -> io::Result<PathBuf> {
 pub fn relative_target(directory: &Path, target: &Path) -> String {
     // Windows keeps the prefix of a verbatim path only if the path is long.
     let plain = |path: &Path| PathBuf::from(path.to_string_lossy().trim_start_matches(r"\\?\"));
-    let (directory, target) = (plain(directory), plain(target));
-    let mut ancestors = directory.ancestors().enumerate().filter(|_| target.is_absolute());
+    let directory = plain(directory);
+    let target = plain(target);
+    if !target.is_absolute() {
+        return target.to_string_lossy().replace('\\', "/");
+    }
+    let mut ancestors = directory.ancestors().enumerate();
     let (up, down) =
         ancestors.find_map(|(up, shared)| Some((up, target.strip_prefix(shared).ok()?))).unwrap_or((0, &target));
     "../".repeat(up) + &down.to_string_lossy().replace('\\', "/")

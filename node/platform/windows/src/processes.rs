@@ -36,7 +36,8 @@ pub fn programs() -> io::Result<Vec<(u32, PathBuf)>> {
 fn ids() -> io::Result<Vec<u32>> {
     let mut ids = vec![0; INITIAL_CAPACITY];
     loop {
-        let (capacity, mut used) = (u32::try_from(ids.len() * size_of::<u32>()).map_err(io::Error::other)?, 0);
+        let capacity = u32::try_from(ids.len() * size_of::<u32>()).map_err(io::Error::other)?;
+        let mut used = 0;
         // SAFETY: `ids` holds `capacity` bytes, and `used` is a valid out-pointer.
         check(unsafe { K32EnumProcesses(ids.as_mut_ptr(), capacity, &raw mut used) })?;
         if used < capacity {

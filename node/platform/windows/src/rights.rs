@@ -59,7 +59,9 @@ impl TrustedUsers {
         let Some(dacl) = dacl else { return Some(EVERYONE.to_owned()) };
         dacl.split('(').skip(1).find_map(|entry| {
             let mut fields = entry.trim_end_matches(')').split(';');
-            let (kind, flags, rights) = (fields.next()?, fields.next()?, fields.next()?);
+            let kind = fields.next()?;
+            let flags = fields.next()?;
+            let rights = fields.next()?;
             let sid = fields.nth(2)?;
             let grants = !["D", "XD", "OD"].contains(&kind) && mask(rights) & wanted != 0;
             let is_inherit_only = flags.as_bytes().chunks(2).any(|flag| flag == b"IO");

@@ -55,7 +55,8 @@ fn io_error(error: windows_service::Error) -> io::Error {
 
 /// The status of a service. Unlike that of `windows_service`, it names the process while it starts or stops, too.
 fn status(service: &Service) -> io::Result<SERVICE_STATUS_PROCESS> {
-    let (length, mut used) = (u32::try_from(size_of::<SERVICE_STATUS_PROCESS>()).unwrap_or_default(), 0);
+    let length = u32::try_from(size_of::<SERVICE_STATUS_PROCESS>()).unwrap_or_default();
+    let mut used = 0;
     // SAFETY: the status is plain data, for which zeros are valid, and holds `length` bytes. The service is open.
     unsafe {
         let mut status: SERVICE_STATUS_PROCESS = zeroed();
@@ -71,7 +72,8 @@ fn status(service: &Service) -> io::Result<SERVICE_STATUS_PROCESS> {
 ///
 /// Fails if the request is refused, or the service hangs in a process that it shares with others.
 pub fn stop_service(service: &Service, timeout: Duration) -> Result<(), ServiceFailure> {
-    let (deadline, mut is_requested) = (Instant::now() + timeout, false);
+    let deadline = Instant::now() + timeout;
+    let mut is_requested = false;
     let hung = loop {
         let status = status(service)?;
         if status.dwCurrentState == SERVICE_STOPPED {
@@ -91,7 +93,8 @@ pub fn stop_service(service: &Service, timeout: Duration) -> Result<(), ServiceF
         return Err(ServiceFailure::of_program("it does not stop, and has no process of its own".to_owned()));
     }
     // The process may have exited just now. Its recovery actions may start another one before a poll sees the stop.
-    let (terminated, deadline) = (terminate(hung.dwProcessId), Instant::now() + SETTLE_TIMEOUT);
+    let terminated = terminate(hung.dwProcessId);
+    let deadline = Instant::now() + SETTLE_TIMEOUT;
     while status(service).map(|now| now.dwCurrentState != SERVICE_STOPPED && now.dwProcessId == hung.dwProcessId)? {
         if Instant::now() >= deadline {
             // The process is gone if the request succeeded, whatever the status says.

@@ -106,7 +106,9 @@ fn walk(
     is_known: &dyn Fn(&Path) -> bool,
     links_left: usize,
 ) -> io::Result<PathTrust> {
-    let (mut current, mut rest, mut is_contested) = (PathBuf::new(), path.components(), false);
+    let mut current = PathBuf::new();
+    let mut rest = path.components();
+    let mut is_contested = false;
     while let Some(component) = rest.next() {
         current.push(component);
         if matches!(component, Component::Prefix(_)) {
@@ -163,7 +165,8 @@ pub fn is_exposed(path: &Path) -> io::Result<bool> {
 }
 
 fn has_untrusted(path: &Path, wanted: u32, scope: AceScope) -> io::Result<bool> {
-    let (users, sddl) = (trusted_users()?, read_sddl(&open(path, 0)?)?);
+    let users = trusted_users()?;
+    let sddl = read_sddl(&open(path, 0)?)?;
     Ok(users.foreign_owner(&sddl).or_else(|| users.foreign_trustee(&sddl, wanted, scope)).is_some())
 }
 
@@ -174,7 +177,8 @@ fn has_untrusted(path: &Path, wanted: u32, scope: AceScope) -> io::Result<bool> 
 ///
 /// Fails if an entry cannot be inspected, or its ACL cannot be set.
 pub fn make_private(directory: &Path) -> io::Result<PathTrust> {
-    let (users, directory) = (trusted_users()?, std::path::absolute(directory)?);
+    let users = trusted_users()?;
+    let directory = std::path::absolute(directory)?;
     match walk(&directory, &users, &inspect, &|_| true, MAX_LINKS)? {
         PathTrust::Trusted => {}
         PathTrust::Writable { path, .. } if path == directory => {}

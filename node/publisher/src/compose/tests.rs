@@ -77,7 +77,8 @@ impl Project {
 
 #[test]
 fn every_format_gives_the_same_configuration_and_plain_layers() {
-    let (project, config) = (Project::new(), config("amd64", &json!({})));
+    let project = Project::new();
+    let config = config("amd64", &json!({}));
     let zstd = zstd::encode_all(LAYER, 1).expect("in memory");
     project.index(&[("web:1", project.manifest(&config, &zstd))]);
     project.put("layout.tar.gz", gzip(&project.tar("layout")));

@@ -54,7 +54,8 @@ fn number(text: &[u8]) -> io::Result<u64> {
 }
 
 fn read_line(text: &mut impl Read) -> io::Result<u64> {
-    let (mut digits, mut byte) = (Vec::new(), [0]);
+    let mut digits = Vec::new();
+    let mut byte = [0];
     loop {
         text.read_exact(&mut byte)?;
         match byte {
@@ -81,8 +82,9 @@ impl<R: Read> Read for SparseReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.position == self.data_end {
             let Some((offset, length)) = self.map.next().zip(self.map.next()) else { return Ok(0) };
-            let end = offset.checked_add(length).filter(|_| offset >= self.position);
-            (self.hole_end, self.data_end) = (offset, end.ok_or_else(invalid_map)?);
+            let end = if offset >= self.position { offset.checked_add(length) } else { None };
+            self.hole_end = offset;
+            self.data_end = end.ok_or_else(invalid_map)?;
         }
         let read = if self.position < self.hole_end {
             io::repeat(0).take(self.hole_end - self.position).read(buffer)?
@@ -99,7 +101,8 @@ mod tests {
     use super::*;
 
     fn content(records: &[(&str, &str)], data: &[u8]) -> io::Result<Vec<u8>> {
-        let (mut sparse, mut content) = (SparseRecords::default(), Vec::new());
+        let mut sparse = SparseRecords::default();
+        let mut content = Vec::new();
         for (key, value) in records {
             sparse.add(format!("GNU.sparse.{key}").as_bytes(), value.as_bytes())?;
         }

@@ -78,7 +78,8 @@ fn scratch_dir() -> TempDir {
 
 fn unpacked(archive: ForeignFormat, bytes: &[u8]) -> Result<TempDir, ArchiveError> {
     let scratch = scratch_dir();
-    let (path, tree) = (scratch.path().join("archive"), scratch.path().join("tree"));
+    let path = scratch.path().join("archive");
+    let tree = scratch.path().join("tree");
     fs::write(&path, bytes).and_then(|()| fs::create_dir(&tree)).expect("writable");
     let unpacked = unpack(&path, archive, &tree, &mut |_| ());
     assert_eq!(fs::read_dir(scratch.path()).expect("readable").count(), 2, "something got out");
@@ -88,7 +89,8 @@ fn unpacked(archive: ForeignFormat, bytes: &[u8]) -> Result<TempDir, ArchiveErro
 /// Files with their content, and links with their target.
 fn tree(archive: ForeignFormat, bytes: &[u8]) -> BTreeMap<String, Vec<u8>> {
     let scratch = unpacked(archive, bytes).expect("unpacked");
-    let (root, mut found) = (scratch.path().join("tree"), BTreeMap::new());
+    let root = scratch.path().join("tree");
+    let mut found = BTreeMap::new();
     let mut open = vec![root.clone()];
     while let Some(path) = open.pop() {
         let kind = fs::symlink_metadata(&path).expect("there").file_type();

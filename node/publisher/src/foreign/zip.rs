@@ -28,14 +28,16 @@ pub(super) fn read(file: &File, tree: &mut ForeignUnpacker<'_>) -> Result<(), Ar
 }
 
 fn unpack_entry<R: Read>(file: &mut ZipFile<'_, R>, tree: &mut ForeignUnpacker<'_>) -> Result<(), ArchiveError> {
-    let (name, mode) = (name_of(file), mode_of(file));
+    let name = name_of(file);
+    let mode = mode_of(file);
     let refused = |what| Err(EntryError::new(&name, EntryProblem::Unsupported(what)).into());
     let kind = match mode & TYPE_MASK {
         0o040_000 => ForeignEntryKind::Directory,
         _ if name.ends_with(b"/") => ForeignEntryKind::Directory,
         0o120_000 => {
             // One byte more than is allowed, so that what is too long is refused.
-            let (most, mut target) = (MAX_TARGET_BYTES as u64 + 1, Vec::new());
+            let most = MAX_TARGET_BYTES as u64 + 1;
+            let mut target = Vec::new();
             file.take(most).read_to_end(&mut target).map_err(|error| tree.corrupt(error))?;
             ForeignEntryKind::Symlink(target)
         }
@@ -76,7 +78,9 @@ fn time_of<R: Read>(file: &ZipFile<'_, R>) -> Option<i64> {
     });
     let dated = || {
         let date = file.last_modified()?;
-        let (year, month, day) = (date.year(), date.month(), date.day());
+        let year = date.year();
+        let month = date.month();
+        let day = date.day();
         let text = format!("{year}-{month:02}-{day:02}T{:02}:{:02}:{:02}Z", date.hour(), date.minute(), date.second());
         text.parse::<UtcTime>().ok().map(UtcTime::unix)
     };

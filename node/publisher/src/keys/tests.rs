@@ -32,7 +32,8 @@ fn root() -> RoleName {
 #[test]
 fn a_role_is_signed_by_its_keys_whatever_their_files_are_called() {
     let (_directory, keys) = keys();
-    let (a, b) = (keys.generate("alice", None).expect("made"), keys.generate("root", None).expect("made"));
+    let a = keys.generate("alice", None).expect("made");
+    let b = keys.generate("root", None).expect("made");
     let found = keys.unlock(&root(), &signers(1, &[&a])).expect("here");
     assert_eq!(found.iter().map(SigningKey::public).collect::<Vec<_>>(), [a.public()]);
     let exactly = keys.unlock(&root(), &signers(1, &[&a, &b])).expect("here");

@@ -146,7 +146,8 @@ fn normalise_xml(body: &[u8]) -> String {
 /// Advice for the operator about a refused request.
 fn advice(status: StatusCode, code: &str, body: &[u8]) -> &'static str {
     // Every request is freshly signed, so this is a clock problem, even if the code is `AccessDenied`.
-    let (text, reasons) = (String::from_utf8_lossy(body), ["Request has expired", "Request is not"]);
+    let text = String::from_utf8_lossy(body);
+    let reasons = ["Request has expired", "Request is not"];
     if code == "RequestTimeTooSkewed" || reasons.iter().any(|reason| text.contains(reason)) {
         return "set the clock of this machine";
     }
@@ -192,7 +193,8 @@ impl Bucket {
         let role = RoleCredentials::new(&set, &region);
         let bucket = rusty_s3::Bucket::new(endpoint, UrlStyle::Path, address.name.clone(), region);
         let s3 = bucket.map_err(|error| refused(error.to_string()))?;
-        let (address, data_dir) = (address.clone(), data_dir.to_owned());
+        let address = address.clone();
+        let data_dir = data_dir.to_owned();
         Ok(Self { address, s3, data_dir, role, client: LazyClient::default(), last_error: watch::Sender::new(None) })
     }
 
@@ -311,7 +313,7 @@ impl Bucket {
     pub(crate) async fn etag(&self, path: &str) -> Result<Option<String>, BucketError> {
         let url = HeadObject::new(&self.s3, Some(&self.credentials().await?), &self.key(path)).sign(SIGNATURE_TTL);
         let response = self.send_retrying(&BucketRequest::new(Method::HEAD, url)).await?;
-        Ok(response.etag.filter(|_| response.status.is_success()))
+        Ok(if response.status.is_success() { response.etag } else { None })
     }
 
     async fn put_request(&self, path: &str, bytes: &Bytes) -> Result<BucketRequest, BucketError> {
@@ -337,7 +339,8 @@ impl Bucket {
         bytes: &Bytes,
         expected: Option<&str>,
     ) -> Result<Option<String>, BucketError> {
-        let (mut delays, mut is_in_doubt) = (RETRY_DELAYS.iter().cycle(), false);
+        let mut delays = RETRY_DELAYS.iter().cycle();
+        let mut is_in_doubt = false;
         loop {
             match self.replace_once(path, bytes, expected).await {
                 Ok(Some(etag)) => return Ok(Some(etag)),
@@ -369,7 +372,7 @@ impl Bucket {
     ) -> Result<Option<String>, BucketError> {
         let (condition, etag) = expected.map_or((IF_NONE_MATCH, "*"), |etag| (IF_MATCH, etag));
         let response = self.send_once(&self.put_request(path, bytes).await?.with(condition, etag)).await?;
-        Ok(response.etag.filter(|_| response.status.is_success()))
+        Ok(if response.status.is_success() { response.etag } else { None })
     }
 
     /// Tests conditional writes on the file `path`. Fails if the store ignores their preconditions, because two seeds
@@ -396,7 +399,8 @@ impl Bucket {
 
     /// Writes a file as a multipart upload.
     async fn put_multipart(&self, path: &str, length: u64, content: &mut PartReader) -> io::Result<()> {
-        let (credentials, key) = (self.credentials().await?, self.key(path));
+        let credentials = self.credentials().await?;
+        let key = self.key(path);
         let url = CreateMultipartUpload::new(&self.s3, Some(&credentials), &key).sign(SIGNATURE_TTL);
         let response =
             self.send_retrying(&BucketRequest::new(Method::POST, url).with(CACHE_CONTROL, cache_control(path))).await?;
@@ -413,8 +417,10 @@ impl Bucket {
     }
 
     async fn upload_parts(&self, path: &str, upload: &str, length: u64, content: &mut PartReader) -> io::Result<()> {
-        let (key, part_bytes) = (self.key(path), PART_BYTES.max(length.div_ceil(MAX_PARTS)));
-        let (mut etags, mut left) = (Vec::new(), length);
+        let key = self.key(path);
+        let part_bytes = PART_BYTES.max(length.div_ceil(MAX_PARTS));
+        let mut etags = Vec::new();
+        let mut left = length;
         while left > 0 {
             let part = content.take(left.min(part_bytes)).await?;
             left -= part.len() as u64;
@@ -427,7 +433,8 @@ impl Bucket {
         }
         content.expect_end().await?;
         let request = {
-            let (credentials, etags) = (self.credentials().await?, etags.iter().map(String::as_str));
+            let credentials = self.credentials().await?;
+            let etags = etags.iter().map(String::as_str);
             let end = CompleteMultipartUpload::new(&self.s3, Some(&credentials), &key, upload, etags);
             let request = BucketRequest::new(Method::POST, end.sign(SIGNATURE_TTL));
             BucketRequest { body: end.body().into(), ..request }
@@ -467,7 +474,8 @@ impl MirrorTarget for Bucket {
 
     fn list<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, io::Result<Vec<(String, u64)>>> {
         Box::pin(async move {
-            let (mut found, mut token) = (Vec::new(), None::<String>);
+            let mut found = Vec::new();
+            let mut token = None::<String>;
             loop {
                 let url = {
                     let credentials = self.credentials().await?;

@@ -140,7 +140,8 @@ impl MirrorDirectory {
         self.check(path)?;
         let failed = |error: io::Error| self.failed("write", path, &error);
         let (mut file, temp) = with_temp_name(&self.root, |name| create_new(name, 0o644)).map_err(failed)?;
-        let (mut written, mut synced) = (0, 0);
+        let mut written = 0;
+        let mut synced = 0;
         while let Some(part) = content.try_next().await? {
             file.write_all(&part).map_err(failed)?;
             written += part.len() as u64;
@@ -303,7 +304,8 @@ mod tests {
         let path = "targets/a/b";
         for link in ["targets", "targets/a", path] {
             let scratch = tempfile::tempdir().expect("a temporary directory");
-            let (stick, outside) = (scratch.path().join("stick"), scratch.path().join("outside"));
+            let stick = scratch.path().join("stick");
+            let outside = scratch.path().join("outside");
             fs::create_dir(&stick).expect("writable");
             let copy = MirrorDirectory::open(&stick).expect("opened");
             copy.put(path, 6, content(&[b"secret"])).await.expect("written");

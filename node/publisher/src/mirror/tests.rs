@@ -23,10 +23,12 @@ struct FakeSource(Files);
 
 impl FakeSource {
     fn new(repository: &TestRepository, releases: &[&[u8]]) -> Self {
-        let (view, trusted) = (repository.view(), &repository.signed.trusted);
+        let view = repository.view();
+        let trusted = &repository.signed.trusted;
         let path = |(file, bytes): (&MetaFile, &Vec<u8>)| Some((path_of_file(file, view.downloads())?, bytes.clone()));
         let mut files: Files = repository.files.iter().filter_map(path).collect();
-        let (timestamp, snapshot) = (trusted.timestamp().expect("signed"), trusted.snapshot().expect("signed"));
+        let timestamp = trusted.timestamp().expect("signed");
+        let snapshot = trusted.snapshot().expect("signed");
         files.insert(TIMESTAMP.to_owned(), timestamp.bytes().to_vec());
         files.insert(format!("metadata/{}.snapshot.json", snapshot.version), snapshot.bytes().to_vec());
         for bytes in releases {
@@ -126,7 +128,8 @@ impl MirrorTarget for FakeTarget {
 
 /// A repository with one release, and the same repository after a second release has replaced it.
 fn two_sets() -> [FakeSource; 2] {
-    let (one, two) = (vec![1; 50_000], vec![2; 60_000]);
+    let one = vec![1; 50_000];
+    let two = vec![2; 60_000];
     let mut repository = TestRepository::new(now());
     repository.publish("1.0.0", &one, now());
     let first = FakeSource::new(&repository, &[&one]);
@@ -141,7 +144,8 @@ async fn interrupted_after_any_change_a_copy_is_whole_and_the_next_one_completes
     let complete = FakeTarget::new();
     complete.copy(&first, usize::MAX).await.expect("copied");
     let before = complete.files();
-    let (old, new) = (complete.version().await, complete.copy(&second, usize::MAX).await.expect("copied").version);
+    let old = complete.version().await;
+    let new = complete.copy(&second, usize::MAX).await.expect("copied").version;
     for (before, old) in [(Files::new(), None), (before, old)] {
         let mut interrupted = 0;
         loop {
@@ -163,7 +167,8 @@ async fn interrupted_after_any_change_a_copy_is_whole_and_the_next_one_completes
 
 #[tokio::test]
 async fn a_copy_needs_the_release_before_a_canary_and_warns_of_stages_that_it_cannot_open() {
-    let (one, two) = (vec![1; 500], vec![2; 600]);
+    let one = vec![1; 500];
+    let two = vec![2; 600];
     let mut repository = TestRepository::new(now());
     repository.publish("1.0.0", &one, now());
     repository.publish("1.1.0", &two, now());
@@ -261,7 +266,8 @@ async fn a_copy_has_only_the_selected_products() {
     repository.add(&kiosk, now());
     repository.sign(now());
     repository.files.insert(MetaFile::Manifest { sha256: kiosk.manifest.sha256 }, manifest.encode());
-    let (node, place) = (FakeSource::new(&repository, &[b"app", b"kiosk"]), FakeTarget::new());
+    let node = FakeSource::new(&repository, &[b"app", b"kiosk"]);
+    let place = FakeTarget::new();
     let filter = |name: &str| MirrorFilter { products: [name.parse().expect("a name")].into(), is_plain: true };
     place.copy_of(&node, &filter("kiosk"), usize::MAX).await.expect("copied");
     let releases = |name: &str| place.files().keys().filter(|path| path.contains(&format!("releases/{name}/"))).count();

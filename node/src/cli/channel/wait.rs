@@ -140,7 +140,8 @@ fn offer_of<'a>(row: &'a ChannelRow, version: &Version) -> Option<&'a OfferSumma
 
 /// Decides whether the wait for `version` is over, whatever the time.
 fn verdict(row: &ChannelRow, version: &Version, counts: RolloutCounts, percent: u8) -> Option<WaitResult> {
-    let (policy, RolloutCounts { reached, succeeded, failed, .. }) = (&row.policy, counts);
+    let policy = &row.policy;
+    let RolloutCounts { reached, succeeded, failed, .. } = counts;
     let is_enough = |machines: u64| machines.saturating_mul(100) >= reached.saturating_mul(percent.into());
     // A stage without soak time opens right after the success. The result must not depend on the moment of the poll.
     let next =
@@ -179,13 +180,15 @@ impl WaitArgs {
 
     /// Requests the machines that follow the channel and have the label.
     fn machines(&self, seed: &mut SeedApi<'_>, request: FleetRequest) -> Result<FleetView, CommandError> {
-        let (product, channel) = (Some(self.target.product.clone()), Some(self.channel()));
+        let product = Some(self.target.product.clone());
+        let channel = Some(self.channel());
         Ok(decode(seed(ApiRequest::Fleet(FleetRequest { product, channel, label: self.label.clone(), ..request }))?)?)
     }
 
     /// Counts the machines one by one, because the seed's counters know no labels.
     fn count_labelled(&self, seed: &mut SeedApi<'_>) -> Result<RolloutCounts, CommandError> {
-        let (mut counts, mut offset) = (RolloutCounts::default(), 0_u32);
+        let mut counts = RolloutCounts::default();
+        let mut offset = 0_u32;
         loop {
             let request =
                 FleetRequest { limit: MAX_LISTED_NODES, offset, sort: FleetOrder::Name, ..FleetRequest::default() };
@@ -200,14 +203,17 @@ impl WaitArgs {
 
     /// Polls the seed once. The result is `TimedOut` while the rollout goes on.
     fn poll(&self, seed: &mut SeedApi<'_>, waited: Duration) -> Result<WaitView, CommandError> {
-        let (product, channel, version) = (self.target.product.clone(), self.channel(), self.version.clone());
+        let product = self.target.product.clone();
+        let channel = self.channel();
+        let version = self.version.clone();
         let request = ApiRequest::Channels { product: Some(product.clone()), channel: Some(channel.clone()) };
         let rows = decode::<ChannelsView>(seed(request)?)?.channels;
         let Some(row) = rows.iter().find(|row| row.outcomes.is_some() && row.progress.is_some()) else {
             return Err(CommandError::error("this node does not know the results of the rollout")
                 .with_hint("ask the seed; if it was just updated, restart it"));
         };
-        let (offer, is_waiting) = (offer_of(row, &version), row.policy.awaits_approval(&version));
+        let offer = offer_of(row, &version);
+        let is_waiting = row.policy.awaits_approval(&version);
         let counts = match offer {
             Some(offer) if self.label.is_none() => RolloutCounts::of_stages(offer),
             None if is_waiting => RolloutCounts::default(),
@@ -244,7 +250,8 @@ pub(in crate::cli) fn follow(
     seed: &mut SeedApi<'_>,
     output: &mut Output,
 ) -> Result<ExitCode, CommandError> {
-    let (began, mut shown) = (Instant::now(), String::new());
+    let began = Instant::now();
+    let mut shown = String::new();
     let mut view = loop {
         let is_late = began.elapsed().as_secs() >= args.timeout_s;
         let line = match args.poll(seed, began.elapsed()) {
@@ -284,8 +291,8 @@ pub(in crate::cli) fn follow(
 }
 
 fn progress_text(view: &WaitView) -> String {
-    let (WaitView { product, version, text, .. }, RolloutCounts { reached, succeeded, failed, later }) =
-        (view, view.counts);
+    let WaitView { product, version, text, .. } = view;
+    let RolloutCounts { reached, succeeded, failed, later } = view.counts;
     format!("{product} {version}: {succeeded} of {reached} run it, {failed} failed, {later} later ({text})")
 }
 

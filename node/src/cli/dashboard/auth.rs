@@ -89,7 +89,8 @@ impl DashboardAuth {
     pub(super) fn exchange(&self, code: &str) -> Result<String, AuthFailure> {
         let [next, key] =
             [random_secret(), random_secret()].map(|secret| secret.map_err(|_| AuthFailure::Unauthenticated));
-        let (next, key) = (next?, key?);
+        let next = next?;
+        let key = key?;
         let is_valid = self.code.send_if_modified(|current| {
             let is_valid = Digest::of(code.as_bytes()) == Digest::of(current.as_bytes());
             if is_valid {

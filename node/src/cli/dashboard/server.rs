@@ -196,7 +196,8 @@ impl DashboardState {
     }
 
     async fn call_node(&self, request: NodeRequest, proxy_user: Option<String>) -> Result<Value, CommandError> {
-        let (data_dir, seed) = (self.data_dir.clone(), self.seed.clone());
+        let data_dir = self.data_dir.clone();
+        let seed = self.seed.clone();
         blocking(move || match seed {
             Some(seed) => Ok(seed.call(&request)?),
             None => Ok(ApiClient::connect(&data_dir)?.for_proxy_user(proxy_user).send(&request)?.finish()?),

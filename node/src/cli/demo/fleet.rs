@@ -105,7 +105,8 @@ impl DemoFleet {
     ) -> Result<T, CommandError> {
         let began = Instant::now();
         loop {
-            let (data_dir, request) = (self.directory.join(name), request.clone());
+            let data_dir = self.directory.join(name);
+            let request = request.clone();
             let response = blocking(move || ApiClient::connect(&data_dir)?.send(&request)?.finish::<R>());
             // A node that has just started does not respond yet.
             if let Some(found) = response.await.ok().and_then(&extract) {

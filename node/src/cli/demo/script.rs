@@ -133,12 +133,14 @@ impl DemoScript<'_> {
     /// that one machine needed.
     async fn await_release(&mut self, version: &str, machines: &[&str]) -> Result<u64, CommandError> {
         let published = Instant::now();
-        let (mut from_seed, mut from_machines, mut needed) = (0, 0, 0);
+        let mut from_seed = 0;
+        let mut from_machines = 0;
+        let mut needed = 0;
         for machine in machines {
             let installed = |status: StatusView| {
                 let row = status.subscriptions.into_iter().next()?;
                 let runs = row.state == InstallState::Committed && row.installed.as_deref() == Some(version);
-                row.progress.filter(|_| runs)
+                if runs { row.progress } else { None }
             };
             let progress = self.fleet.poll(machine, &STATUS, installed).await?;
             from_seed += progress.bytes_from_seed;
@@ -165,7 +167,7 @@ impl DemoScript<'_> {
         let published = Instant::now();
         let rolled_back = |status: StatusView| {
             let row = status.subscriptions.into_iter().next()?;
-            row.installed.filter(|_| row.state == InstallState::Quarantined)
+            if row.state == InstallState::Quarantined { row.installed } else { None }
         };
         let version = self.fleet.poll(MACHINES[0], &STATUS, rolled_back).await?;
         self.print(format_args!(

@@ -143,8 +143,8 @@ fn render_waiting(view: &AdmitView, painter: Painter) -> String {
             Refusal::Expired => "membership expired",
             _ => "not enrolled under the current key",
         };
-        let (name, address) =
-            (row.name.as_ref().map_or("", Label::as_str), row.address.map(|address| address.to_string()));
+        let name = row.name.as_ref().map_or("", Label::as_str);
+        let address = row.address.map(|address| address.to_string());
         let cells = [&row.peer_id.short(), name, &address.unwrap_or_default(), row.ticket.as_str(), reason, &row.terms];
         table.row(cells.map(Cell::new).into());
     }

@@ -34,7 +34,8 @@ pub(crate) struct RevokeKeyArgs {
 
 pub(super) fn rotate(args: &RotateArgs, global: &GlobalArgs, output: &mut Output) -> Result<(), CommandError> {
     let repository = inspect::repository(&global.data_dir()?)?;
-    let (trusted, keys) = (&repository.view.trusted, args.change.keys.directory(global)?);
+    let trusted = &repository.view.trusted;
+    let keys = args.change.keys.directory(global)?;
     // Check the role before generating a key for it.
     if trusted.signers(&args.role).is_none() {
         return Err(ChangeError::NoSuchRole(args.role.clone()).into());

@@ -114,7 +114,8 @@ fn labels_are_replaced_in_each_notation_and_the_rest_stays() {
     let file = scratch.path().join(CONFIG_NAME);
     let labels = Some([("site".parse().expect("a key"), "paris".parse().expect("a value"))].into());
     let flags = ConfigLayer { labels, ..ConfigLayer::default() };
-    let (above, below) = ("role = \"peer\" # labels\n", "[[notify]]\ncommand = [\"labels\"]\n");
+    let above = "role = \"peer\" # labels\n";
+    let below = "[[notify]]\ncommand = [\"labels\"]\n";
     let expected = format!("labels = {{ site = \"paris\" }}\n{above}{below}");
     for old in [
         "labels = { site = \"berlin\", ring = \"lab\" }\n",

@@ -33,7 +33,8 @@ fn a_writer_that_outruns_a_checkpoint_on_a_slow_disk_waits_for_it() {
     let artifact = store.begin(&manifest).expect("room on the disk");
 
     let slow = lock(&artifact.saved);
-    let (writer, (done, ended)) = (Arc::clone(&artifact), mpsc::sync_channel(1));
+    let writer = Arc::clone(&artifact);
+    let (done, ended) = mpsc::sync_channel(1);
     let writing = std::thread::spawn(move || {
         for piece in writer.manifest.indices() {
             let length = writer.manifest.length_of(piece);
@@ -67,7 +68,8 @@ fn fetched(store: &Store) -> (Arc<ArtifactHandle>, Vec<u8>) {
 fn fill(artifact: &ArtifactHandle, bytes: &[u8]) {
     let missing: Vec<_> = artifact.have().iter_missing().collect();
     for piece in missing.into_iter().filter_map(|index| artifact.manifest.index(index)) {
-        let (offset, length) = (artifact.manifest.offset_of(piece), artifact.manifest.length_of(piece));
+        let offset = artifact.manifest.offset_of(piece);
+        let length = artifact.manifest.length_of(piece);
         let at = usize::try_from(offset).expect("small");
         let block = BlockRange::new(offset, length).expect("a valid block");
         let _ = artifact.write_block(block, &bytes[at..at + length as usize]).expect("written");

@@ -46,7 +46,8 @@ impl RecentlyVerified {
     /// Restores the recently verified pieces of the artifact in `directory` after a start. `have` lists the pieces of
     /// the last checkpoint.
     pub(super) fn open(directory: &Path, have: &Bitmap) -> Self {
-        let (data, now) = (directory.join("data"), Instant::now());
+        let data = directory.join("data");
+        let now = Instant::now();
         let written = |path: &Path| fs::metadata(path).and_then(|metadata| metadata.modified()).ok();
         let saved = written(&directory.join("have")).filter(|saved| written(&data).is_some_and(|data| data <= *saved));
         let left = saved.and_then(|saved| VERIFIED_TTL.checked_sub(saved.elapsed().ok()?));
@@ -203,7 +204,9 @@ impl ArtifactHandle {
     /// If the artifact was removed, or the disk fails.
     pub fn verify(&self) -> Result<Vec<u32>, StoreError> {
         let _scanning = lock(&self.scanning);
-        let (have, mut buffer, mut corrupt) = (self.have(), Vec::new(), Vec::new());
+        let have = self.have();
+        let mut buffer = Vec::new();
+        let mut corrupt = Vec::new();
         for piece in have.iter().filter_map(|index| self.manifest.index(index)) {
             // Taken again for each piece, so that a removal does not wait for the whole pass.
             let _present = self.ensure_present()?;
@@ -224,7 +227,8 @@ impl ArtifactHandle {
     /// If the artifact was removed, or the disk fails.
     pub fn recover(&self) -> Result<(), StoreError> {
         let _scanning = lock(&self.scanning);
-        let (have, mut buffer) = (self.have(), Vec::new());
+        let have = self.have();
+        let mut buffer = Vec::new();
         for piece in have.iter_missing().filter_map(|index| self.manifest.index(index)) {
             let _present = self.ensure_present()?;
             self.recover_piece(piece, &mut buffer)?;

@@ -123,7 +123,9 @@ mod tests {
     fn pins_last_until_they_are_removed() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let path = directory.path().join("state.db");
-        let (one, two, until) = (Digest::of(b"one"), Digest::of(b"two"), UtcTime::from_unix(7));
+        let one = Digest::of(b"one");
+        let two = Digest::of(b"two");
+        let until = UtcTime::from_unix(7);
         let database = StateDb::open(&path).expect("opened");
         for artifact in [&one, &two] {
             database.put_pin(artifact, until).expect("pinned");

@@ -135,7 +135,8 @@ mod tests {
     fn a_device_is_remembered_as_it_was_last_until_it_is_forgotten() {
         let directory = tempfile::tempdir().expect("a directory");
         let state = StateDb::open(&directory.path().join("state.db")).expect("opens");
-        let (product, channel) = ("app".parse().expect("a name"), "stable".parse().expect("a name"));
+        let product = "app".parse().expect("a name");
+        let channel = "stable".parse().expect("a name");
         let device = DeviceKey { product, channel, name: "a \"name\"".to_owned() };
         let ended = vec![Version::new(1, 0, 0)];
         let seen = Some(UtcTime::from_unix(1_800_000_000));

@@ -33,7 +33,7 @@ type HoldList = Vec<(Option<Version>, String)>;
 
 /// Builds the database key for an install directory. Fails unless the path is absolute and valid UTF-8.
 fn key(prefix: &str, directory: &Path) -> Result<String, StateError> {
-    let text = directory.to_str().filter(|_| directory.is_absolute());
+    let text = if directory.is_absolute() { directory.to_str() } else { None };
     text.map(|text| format!("{prefix}{text}")).ok_or_else(|| StateError::InvalidPath { path: directory.to_owned() })
 }
 
@@ -60,7 +60,8 @@ impl DirectoryReleases {
             self.kept.retain(|other| other.release_dir != installed.release_dir);
             self.kept.insert(0, installed.clone());
             self.kept.truncate(MAX_KEPT);
-            (self.installed, self.previous) = (Some(installed.clone()), previous.clone());
+            self.installed = Some(installed.clone());
+            self.previous = previous.clone();
             // A rollback to a release does not prove that its artifact is good.
             if outcome.kind == EventKind::Installed {
                 self.quarantine.remove(&installed.artifact);
@@ -84,13 +85,16 @@ impl StateDb {
     /// [`StateError::InvalidPath`] if the directory is not absolute, or [`StateError::Database`] if the write fails.
     pub fn journal(&self, entry: &JournalEntry, now: UtcTime) -> Result<(), StateError> {
         let directory = Path::new(&entry.directory);
-        let (journal, releases) = (key(JOURNAL, directory)?, key(RELEASES, directory)?);
+        let journal = key(JOURNAL, directory)?;
+        let releases = key(RELEASES, directory)?;
         self.write(|transaction| {
             facts::put(transaction, &journal, &to_json(entry))?;
             let Some(outcome) = &entry.outcome else { return Ok(()) };
             facts::update(transaction, &releases, |releases: &mut DirectoryReleases| releases.apply(outcome))?;
-            let (kind, text) = (outcome.kind, outcome.text.clone());
-            let (product, version) = (Some(entry.product.clone()), Some(outcome.version.clone()));
+            let kind = outcome.kind;
+            let text = outcome.text.clone();
+            let product = Some(entry.product.clone());
+            let version = Some(outcome.version.clone());
             history::append(
                 transaction,
                 &NodeEvent { kind, product, version, peer: None, text },
@@ -142,7 +146,8 @@ impl StateDb {
     ///
     /// If the database cannot be written.
     pub fn forget_install(&self, directory: &Path) -> Result<(), StateError> {
-        let (journal, releases) = (key(JOURNAL, directory)?, key(RELEASES, directory)?);
+        let journal = key(JOURNAL, directory)?;
+        let releases = key(RELEASES, directory)?;
         self.write(|transaction| {
             facts::remove(transaction, &journal)?;
             facts::remove(transaction, &releases)

@@ -67,7 +67,8 @@ fn replace_rows(transaction: &Transaction<'_>, table: &str, columns: &[&str], ro
     transaction.execute(&format!("DELETE FROM {table} {}", repository_filter(table)), [])?;
     let values: Vec<String> = (1..=columns.len()).map(|index| format!("?1 ->> {index}")).collect();
     let insert = format!("INSERT INTO {table} ({}) VALUES ({})", columns.join(", "), values.join(", "));
-    let (mut insert, prefix) = (transaction.prepare(&insert)?, format!("[\"{table}\","));
+    let mut insert = transaction.prepare(&insert)?;
+    let prefix = format!("[\"{table}\",");
     for row in rows.iter().filter(|row| row.starts_with(&prefix)) {
         insert.execute([row])?;
     }
@@ -90,8 +91,10 @@ mod tests {
     #[test]
     fn another_seed_gets_what_is_about_the_repository_and_keeps_what_is_about_its_machine() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
-        let (old, new) = (database(&scratch, "old.db"), database(&scratch, "new.db"));
-        let (peer, now) = (PeerId::from_bytes(&[1; 8]).expect("in bounds"), UtcTime::from_unix(7));
+        let old = database(&scratch, "old.db");
+        let new = database(&scratch, "new.db");
+        let peer = PeerId::from_bytes(&[1; 8]).expect("in bounds");
+        let now = UtcTime::from_unix(7);
         let text = "it said \"no\",\n and [left]".to_owned();
         let event = NodeEvent { kind: EventKind::Alarm, product: None, version: None, peer: None, text };
         old.put_repository(&Digest::ZERO, None).expect("written");

@@ -33,7 +33,8 @@ fn at(seconds: i64) -> UtcTime {
 }
 
 fn release(patch: u64) -> InstalledRelease {
-    let (version, artifact) = (Version::new(1, 0, patch), Digest::of(&patch.to_be_bytes()));
+    let version = Version::new(1, 0, patch);
+    let artifact = Digest::of(&patch.to_be_bytes());
     // The second tree of the release: its name does not follow from the other columns.
     let release_dir = format!("{version}-{}.2", artifact.short());
     InstalledRelease { version, artifact, release_dir }
@@ -65,7 +66,8 @@ fn write(database: &StateDb, line: &JournalEntry, seconds: i64) -> Result<(), St
 }
 
 fn happened(kind: EventKind, name: &str) -> NodeEvent {
-    let (product, version) = (Some(product(name)), Some(Version::new(1, 0, 2)));
+    let product = Some(product(name));
+    let version = Some(Version::new(1, 0, 2));
     NodeEvent { kind, product, version, peer: None, text: "fine".to_owned() }
 }
 
@@ -73,7 +75,8 @@ fn happened(kind: EventKind, name: &str) -> NodeEvent {
 #[test]
 fn a_database_opens_where_processes_cannot_share_memory() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let (path, shared) = (directory.path().join("state.db"), directory.path().join("state.db-shm"));
+    let path = directory.path().join("state.db");
+    let shared = directory.path().join("state.db-shm");
     std::os::unix::fs::symlink("nowhere", &shared).expect("a link");
     for _ in 0..2 {
         let database = StateDb::open(&path).expect("opened");
@@ -146,7 +149,8 @@ fn the_last_journal_entry_is_read_as_it_was_written() {
         InstallDirection::BackByOperator,
         InstallDirection::BackUntried,
     ] {
-        let (from, remaining_ms) = (Some(release(1)), Some(12_345));
+        let from = Some(release(1));
+        let remaining_ms = Some(12_345);
         let line = JournalEntry { from, reason: None, remaining_ms, direction, ..line(InstallState::Probation) };
         write(&database, &line, 2).expect("journalled");
         assert_eq!(database.last_entry(Path::new(DIRECTORY)).expect("read"), Some(line));
@@ -221,7 +225,8 @@ fn every_release_that_was_committed_can_be_named_again_and_a_quarantine_lasts_un
     write(&database, &installed(4), 60).expect("committed");
     let mut back = installed(7);
     if let Some(outcome) = &mut back.outcome {
-        (outcome.kind, outcome.quarantine) = (EventKind::RolledBack, None);
+        outcome.kind = EventKind::RolledBack;
+        outcome.quarantine = None;
     }
     write(&database, &back, 70).expect("back");
     assert_eq!(database.releases(at).expect("read").quarantine.len(), 1, "to go back proves nothing");
@@ -252,7 +257,8 @@ fn history_is_bounded_and_read_latest_first() {
 fn only_audit_entries_push_an_audit_entry_out() {
     let (_directory, database) = database();
     let append = |kind, user: Option<&str>, count| {
-        let (event, by) = (happened(kind, "editor"), Actor { user: user.map(str::to_owned), ..Actor::default() });
+        let event = happened(kind, "editor");
+        let by = Actor { user: user.map(str::to_owned), ..Actor::default() };
         let all = |transaction: &_| (0..count).try_for_each(|_| history::append(transaction, &event, &by, at(1)));
         database.write(|transaction| all(transaction)).expect("appended");
     };

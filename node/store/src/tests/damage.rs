@@ -232,8 +232,8 @@ fn a_corrected_manifest_replaces_one_that_cannot_be_completed() {
     let store = open(&directory);
     let tail = noise(16_384, 42);
     let zero = Digest::of(&[0; 16_384]);
-    let (wrong, right) =
-        (craft(32_768, LEAF_BYTES, &[zero, Digest::ZERO]), craft(32_768, LEAF_BYTES, &[zero, Digest::of(&tail)]));
+    let wrong = craft(32_768, LEAF_BYTES, &[zero, Digest::ZERO]);
+    let right = craft(32_768, LEAF_BYTES, &[zero, Digest::of(&tail)]);
     let block = |index: u64| BlockRange::new(index * 16_384, LEAF_BYTES).expect("a valid block");
     let stuck = store.begin(&wrong).expect("begun");
     assert_eq!(stuck.write_block(block(1), &tail).expect("written"), BlockOutcome::PieceRejected(1));
@@ -255,7 +255,8 @@ fn a_kill_at_any_moment_costs_only_the_last_moments() {
     let artifact = store.begin(&manifest).expect("begun");
     for (number, step) in all.chunks(all.len() / 7).enumerate() {
         write_all(&artifact, &bytes, step);
-        let (copy, done) = (temp(), artifact.bytes_done());
+        let copy = temp();
+        let done = artifact.bytes_done();
         copy_tree(directory.path(), copy.path());
         let revived = open(&copy);
         let found = revived.begin(&manifest).expect("resumed");
@@ -275,7 +276,8 @@ fn a_failed_write_can_be_tried_again() {
     let store = open(&directory);
     let artifact = store.begin(&manifest).expect("begun");
     let block = blocks(&manifest, LEAF_BYTES)[0];
-    let (home, moved) = (store.artifact_dir(manifest.artifact()), directory.path().join("aside"));
+    let home = store.artifact_dir(manifest.artifact());
+    let moved = directory.path().join("aside");
     fs::rename(&home, &moved).expect("moved");
     assert!(matches!(artifact.write_block(block, part(&bytes, block)), Err(StoreError::Io { .. })));
     fs::rename(&moved, &home).expect("moved back");

@@ -98,7 +98,8 @@ impl CorrectionModel {
     fn edits(&self, window: &WrongWindow<'_>, start: usize) -> [EditSlot; GROUP_BYTES] {
         from_fn(|index| {
             let at = start + index;
-            let (left, right) = (window.near.long_before(at, 8), window.near.long(at));
+            let left = window.near.long_before(at, 8);
+            let right = window.near.long(at);
             let around = (left ^ right.rotate_left(29)).wrapping_mul(0x9E37_79B9_7F4A_7C15)
                 ^ right.wrapping_mul(0xD6E8_FEB8_6659_FD93);
             let slot = (around >> (64 - EDIT_BITS)) as u16;
@@ -180,8 +181,10 @@ impl<C: PatchCoder> BodyCoder<'_, '_, C> {
 
     fn code_is_changed(&mut self, window: &WrongWindow<'_>, site: &ByteContext, errors: usize, changed: bool) -> bool {
         let model = &mut self.models.bytes;
-        let (kind, prior) = (window.kind as usize, site.prior as usize);
-        let (old, neighbour) = (usize::from(site.old), usize::from(site.neighbour));
+        let kind = window.kind as usize;
+        let prior = site.prior as usize;
+        let old = usize::from(site.old);
+        let neighbour = usize::from(site.neighbour);
         let outcomes = &mut model.neighbours[neighbour].0;
         let inputs = [
             &mut model.by_byte[kind << 12 | old << 4 | model.history & 15],

@@ -36,7 +36,8 @@ impl<C: PatchCoder> BodyCoder<'_, '_, C> {
         bytes: &mut NewBytes,
     ) {
         let reference = window.references[index];
-        let (at, size) = (window.index_of(reference), reference.field.size());
+        let at = window.index_of(reference);
+        let size = reference.field.size();
         let new = if C::KNOWS_NEW { value_of(&window.new[at..at + size]) } else { 0 };
         let field = &mut bytes[LOOKBACK + at..LOOKBACK + at + size];
         let predicted = value_of(field);
@@ -59,7 +60,9 @@ impl<C: PatchCoder> BodyCoder<'_, '_, C> {
     /// Codes the new value of a mispredicted reference.
     fn correct_reference(&mut self, window: &WrongWindow<'_>, index: usize, predicted: u64, new: u64) -> u64 {
         let reference = window.references[index];
-        let (field, target, shift) = (reference.field, reference.target, window.shifts[index]);
+        let field = reference.field;
+        let target = reference.target;
+        let shift = window.shifts[index];
         let at = window.index_of(reference);
         let old = if field.size() == 8 { window.near.long(at) } else { window.near.word(at).into() };
         if !field.is_address() {

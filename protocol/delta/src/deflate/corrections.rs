@@ -34,8 +34,10 @@ pub(crate) fn write_token_corrections(
     preset: MatcherPreset,
     out: &mut dyn Write,
 ) -> io::Result<()> {
-    let (mut blocks, mut predictor) = (BlockReader::new(compressed), TokenPredictor::new(data, preset)?);
-    let (mut correction, mut right) = (Vec::new(), 0);
+    let mut blocks = BlockReader::new(compressed);
+    let mut predictor = TokenPredictor::new(data, preset)?;
+    let mut correction = Vec::new();
+    let mut right = 0;
     while let Some(block) = blocks.next_block()? {
         let is_stored = block.kind == BlockKind::Stored;
         for token in block.tokens {
@@ -173,7 +175,8 @@ fn describe_header(header: &DynamicHeader, frequencies: &[u32; SYMBOLS]) -> io::
                 if *value != real {
                     write_varint(&mut out, number - last);
                     out.push(real.wrapping_sub(*value));
-                    (*value, last) = (real, number);
+                    *value = real;
+                    last = number;
                 }
             }
             out.push(0);
@@ -219,12 +222,14 @@ pub(crate) fn recompress(
     block_corrections: &mut dyn Read,
     out: &mut dyn Write,
 ) -> io::Result<()> {
-    let (mut predictor, mut writer) = (TokenPredictor::new(data, preset)?, BlockWriter::default());
+    let mut predictor = TokenPredictor::new(data, preset)?;
+    let mut writer = BlockWriter::default();
     // The number of tokens up to and including the next wrong one; 0 if all further predictions are right.
     let mut until_wrong = read_varint(token_corrections)?;
     loop {
         let flags = read_byte(block_corrections)?;
-        let (kind, is_last) = (flags % IS_LAST, flags & IS_LAST != 0);
+        let kind = flags % IS_LAST;
+        let is_last = flags & IS_LAST != 0;
         let count = if is_last { None } else { Some(read_varint(block_corrections)?) };
         let mut tokens = Vec::new();
         while count.map_or(!predictor.is_at_end(), |count| (tokens.len() as u64) < count) {

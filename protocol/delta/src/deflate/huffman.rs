@@ -55,7 +55,8 @@ fn heap_depths(used: &[(u32, usize)]) -> Vec<u8> {
         let (first_order, first) = heap.swap_remove(0);
         sift_down(&mut heap, 0);
         let (second_order, second) = heap[0];
-        (parents[first], parents[second]) = (parent, parent);
+        parents[first] = parent;
+        parents[second] = parent;
         heap[0] = ((first_order.0 + second_order.0, first_order.1.max(second_order.1) + 1), parent);
         sift_down(&mut heap, 0);
     }
@@ -79,7 +80,8 @@ fn limited_depths(used: &[(u32, usize)], max_length: u8) -> Vec<u8> {
         level.sort();
         levels.push(level);
     }
-    let (mut depths, mut taken) = (vec![0; used.len()], 2 * used.len() - 2);
+    let mut depths = vec![0; used.len()];
+    let mut taken = 2 * used.len() - 2;
     for level in levels.iter().rev() {
         let symbols = level[..taken].iter().filter(|(_, is_symbol)| *is_symbol).count();
         for depth in &mut depths[..symbols] {

@@ -110,7 +110,8 @@ impl<'a> TokenPredictor<'a> {
     pub(super) fn advance(&mut self, token: DeflateToken) -> io::Result<()> {
         require(token.length() <= self.data.len() - self.position)?;
         self.position += token.length();
-        self.found = self.deferred.take().filter(|_| token.length() == 1);
+        let deferred = self.deferred.take();
+        self.found = if token.length() == 1 { deferred } else { None };
         if self.data.len() - self.position < LOOKAHEAD_BYTES { self.read_more() } else { Ok(()) }
     }
 
@@ -174,7 +175,7 @@ impl<'a> TokenPredictor<'a> {
         }
         // The shortest match from far away takes more bits than its literals.
         let is_costly = matches!(best, Some(DeflateToken::Match { length, distance: 4097.. }) if usize::from(length) == hashed_bytes);
-        best.filter(|_| !is_costly || lazy_length == 0)
+        if !is_costly || lazy_length == 0 { best } else { None }
     }
 
     /// Each match at `at` that is longer than `best` and than all nearer ones.
@@ -203,7 +204,8 @@ impl<'a> TokenPredictor<'a> {
     }
 
     fn match_length(&self, from: usize, at: usize) -> usize {
-        let (old, new) = (&self.data[from..], &self.data[at..self.data.len().min(at + MAX_MATCH_BYTES)]);
+        let old = &self.data[from..];
+        let new = &self.data[at..self.data.len().min(at + MAX_MATCH_BYTES)];
         let words = old.as_chunks::<8>().0.iter().zip(new.as_chunks::<8>().0).take_while(|(a, b)| a == b).count();
         8 * words + old[8 * words..].iter().zip(&new[8 * words..]).take_while(|(a, b)| a == b).count()
     }

@@ -27,7 +27,8 @@ pub(crate) fn inflate(input: &mut dyn Read, out: &mut dyn Write) -> io::Result<(
             match token {
                 DeflateToken::Literal(byte) => data.push(byte),
                 DeflateToken::Match { length, distance } => {
-                    let (from, end) = (data.len() - usize::from(distance), data.len() + usize::from(length));
+                    let end = data.len() + usize::from(length);
+                    let from = data.len() - usize::from(distance);
                     // A match may overlap its own output.
                     while data.len() < end {
                         data.extend_from_within(from..data.len().min(from + end - data.len()));
@@ -105,7 +106,8 @@ impl<'a> BlockReader<'a> {
 
     fn tokens(&mut self, lengths: &[u8; SYMBOLS]) -> io::Result<Vec<DeflateToken>> {
         let (literals, distances) = lengths.split_at(FIRST_DISTANCE);
-        let (literals, distances) = (DecodingTable::new(literals)?, DecodingTable::new(distances)?);
+        let literals = DecodingTable::new(literals)?;
+        let distances = DecodingTable::new(distances)?;
         let mut tokens = Vec::new();
         loop {
             let token = match self.symbol(&literals)? {
@@ -135,13 +137,15 @@ impl<'a> BlockReader<'a> {
 
     fn header(&mut self) -> io::Result<DynamicHeader> {
         let counts = [self.take(5)? as u8, self.take(5)? as u8, self.take(4)? as u8];
-        let (literals, distances) = (257 + usize::from(counts[0]), 1 + usize::from(counts[1]));
+        let literals = 257 + usize::from(counts[0]);
+        let distances = 1 + usize::from(counts[1]);
         let mut run_code_lengths = [0; RUN_CODE_ORDER.len()];
         for &symbol in &RUN_CODE_ORDER[..4 + usize::from(counts[2])] {
             run_code_lengths[symbol] = self.take(3)? as u8;
         }
         let table = DecodingTable::new(&run_code_lengths)?;
-        let (mut runs, mut lengths) = (Vec::new(), Vec::new());
+        let mut runs = Vec::new();
+        let mut lengths = Vec::new();
         while lengths.len() < literals + distances {
             let mut run = CodedSymbol::run(self.symbol(&table)? as u8, 0);
             run.extra = self.take(run.extra_bits)?;

@@ -26,7 +26,10 @@ fn section(file: LeReader<'_>, header: u64, names: u64, code: RegionKind) -> Opt
     let field = |at: u64| file.u64(header.saturating_add(at));
     let name = file.text(names.saturating_add(file.u32(header)), 64);
     let type_ = file.u32(header.saturating_add(4));
-    let (flags, address, position, length) = (field(8), field(16), field(24), field(32));
+    let flags = field(8);
+    let address = field(16);
+    let position = field(24);
+    let length = field(32);
     let has_bytes = type_ != NO_BYTES;
     if length == 0 || (!has_bytes && flags & IS_THREAD_LOCAL != 0) {
         return None;

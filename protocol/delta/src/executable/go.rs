@@ -32,9 +32,13 @@ pub(super) fn refine(file: LeReader<'_>, sections: &mut Vec<Section>) -> bool {
     let start = table.address.unwrap_or_default();
     let position = table.position.unwrap_or_default();
     let header = |index: u64| file.u64(position + 8 + 8 * index);
-    let (count, names, tables, functions) = (header(0), header(3), header(6), header(7));
+    let count = header(0);
+    let names = header(3);
+    let tables = header(6);
+    let functions = header(7);
     let descriptions = functions.saturating_add(count.saturating_mul(8)).saturating_add(4);
-    let (text, text_end) = (word(TEXT), word(TEXT_END));
+    let text = word(TEXT);
+    let text_end = word(TEXT_END);
     let is_code =
         |section: &Section| matches!(section.kind, RegionKind::X86 | RegionKind::Aarch64) && section.contains(text);
     if descriptions >= table.length || text >= text_end || !sections.iter().any(is_code) {
@@ -43,11 +47,15 @@ pub(super) fn refine(file: LeReader<'_>, sections: &mut Vec<Section>) -> bool {
     // All data is behind the code, so that a length is lower than the address of any data.
     let mut addresses = (TEXT_END + 1..WORDS).map(word).filter(|&word| word >= text_end).skip(ADDRESSES_BEFORE_TYPES);
     let mut next = || addresses.next().unwrap_or_default();
-    let (types, types_end, _constants, function_data) = (next(), next(), next(), next());
+    let types = next();
+    let types_end = next();
+    let _constants = next();
+    let function_data = next();
     let end = function_data.checked_sub(start).filter(|end| (descriptions..table.length).contains(end));
     let end = end.unwrap_or(table.length);
     let part = |from: u64, to: u64, kind, parameters| {
-        let (position, address) = (Some(position + from), Some(start + from));
+        let position = Some(position + from);
+        let address = Some(start + from);
         Section { name: "pclntab".into(), position, length: to - from, address, kind, parameters }
     };
 
@@ -69,7 +77,8 @@ pub(super) fn refine(file: LeReader<'_>, sections: &mut Vec<Section>) -> bool {
             section.parameters = [types, types, 0, 0, 0, 0];
         } else if matches!(section.kind, RegionKind::Pointers | RegionKind::Mixed) && section.contains(types) {
             section.kind = RegionKind::Mixed;
-            let (types_length, text_length) = (types_end.wrapping_sub(types), text_end.wrapping_sub(text));
+            let types_length = types_end.wrapping_sub(types);
+            let text_length = text_end.wrapping_sub(text);
             section.parameters = [0, types, types_length, text, text_length, 0];
             has_types = true;
         }

@@ -32,7 +32,8 @@ pub(super) fn sections(file: LeReader<'_>) -> Vec<Section> {
 
 fn section(file: LeReader<'_>, header: u64, code: RegionKind) -> Section {
     let name = file.text(header, 16);
-    let (address, length) = (file.u64(header + 32), file.u64(header + 40));
+    let address = file.u64(header + 32);
+    let length = file.u64(header + 40);
     let position = Some(file.u32(header + 48)).filter(|&position| position != 0);
     let kind = match name.as_str() {
         _ if position.is_none() => RegionKind::Plain,

@@ -22,8 +22,10 @@ pub(super) fn sections(file: LeReader<'_>) -> Vec<Section> {
     for index in 0..file.u16(header + 6) {
         let header = table + index * 40;
         let name = file.text(header, 8);
-        let (length, address) = (file.u32(header + 8), image_base.wrapping_add(file.u32(header + 12)));
-        let (stored, position) = (file.u32(header + 16), file.u32(header + 20));
+        let length = file.u32(header + 8);
+        let address = image_base.wrapping_add(file.u32(header + 12));
+        let stored = file.u32(header + 16);
+        let position = file.u32(header + 20);
         let stored = stored.min(length);
         let kind = match name.as_str() {
             _ if file.u32(header + 36) & IS_CODE != 0 => code,
@@ -36,7 +38,8 @@ pub(super) fn sections(file: LeReader<'_>) -> Vec<Section> {
             _ => [0; 6],
         };
         if stored > 0 {
-            let (position, address) = (Some(position), Some(address));
+            let position = Some(position);
+            let address = Some(address);
             sections.push(Section { name: name.clone(), position, length: stored, address, kind, parameters });
         }
         if length > stored {

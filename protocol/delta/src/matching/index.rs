@@ -46,7 +46,8 @@ impl<'a> MatchIndex<'a> {
         let is_frequent = short.len() > NEAR_POSITIONS;
         let long = if is_frequent { self.long_keys.positions(new) } else { &[] };
         // In a long run of repeated bytes, the nearest positions may all be at its end.
-        let spread = short.iter().step_by(1 + short.len() / SPREAD_POSITIONS).filter(|_| is_frequent);
+        let frequent = if is_frequent { short } else { &[] };
+        let spread = frequent.iter().step_by(1 + short.len() / SPREAD_POSITIONS);
         let candidates = near(short, expected).iter().chain(near(long, expected)).chain(spread);
 
         // Reading all candidates at once lets their cache misses overlap.
@@ -108,16 +109,20 @@ impl<const KEY_BYTES: usize, const STRIDE: usize> PositionTable<KEY_BYTES, STRID
         let low_bits = hash_bits.min(u16::BITS);
         let hashes = || old.windows(KEY_BYTES).step_by(STRIDE).map(|key| Self::hash(key, hash_bits));
         let (mut part_ends, count) = bucket_starts(hashes().map(|hash| hash >> low_bits), hash_bits - low_bits);
-        let (mut sorted, mut low_hashes) = (vec![0; count], vec![0; count]);
+        let mut sorted = vec![0; count];
+        let mut low_hashes = vec![0; count];
         for (index, hash) in hashes().enumerate() {
             let at = take_slot(&mut part_ends[hash >> low_bits]);
-            (sorted[at], low_hashes[at]) = ((index * STRIDE) as u32, hash as u16);
+            sorted[at] = (index * STRIDE) as u32;
+            low_hashes[at] = hash as u16;
         }
 
-        let (mut starts, mut first) = (Vec::with_capacity((1 << hash_bits) + 1), 0);
+        let mut starts = Vec::with_capacity((1 << hash_bits) + 1);
+        let mut first = 0;
         for end in part_ends {
             let range = first as usize..end as usize;
-            let (part, hashes) = (&mut sorted[range.clone()], low_hashes[range].iter().map(|&hash| usize::from(hash)));
+            let part = &mut sorted[range.clone()];
+            let hashes = low_hashes[range].iter().map(|&hash| usize::from(hash));
             let (mut slots, _) = bucket_starts(hashes.clone(), low_bits);
             starts.extend(slots.iter().map(|start| first + start));
             let unsorted = part.to_vec();
@@ -147,7 +152,8 @@ impl<const KEY_BYTES: usize, const STRIDE: usize> PositionTable<KEY_BYTES, STRID
 
 /// Returns the start of each key's bucket in a counting sort of `keys`, which have `bits` bits, and their number.
 fn bucket_starts(keys: impl Iterator<Item = usize>, bits: u32) -> (Vec<u32>, usize) {
-    let (mut starts, mut total) = (vec![0u32; 1 << bits], 0);
+    let mut starts = vec![0u32; 1 << bits];
+    let mut total = 0;
     keys.for_each(|key| starts[key] += 1);
     for start in &mut starts {
         total += std::mem::replace(start, total);

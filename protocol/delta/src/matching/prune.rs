@@ -63,7 +63,9 @@ pub(super) fn prune(old: &[u8], new: &[u8], copies: Vec<CopyOp>) -> Vec<CopyOp> 
 /// Estimates how much the copy `this`, between the copies `last` and `next`, saves over inserting its bytes. In tenths
 /// of a bit.
 fn saving(old: &[u8], new: &[u8], last: PositionedCopy, this: PositionedCopy, next: Option<PositionedCopy>) -> i64 {
-    let (from, to, length) = (this.copy.from as usize, this.to as usize, this.copy.length as usize);
+    let from = this.copy.from as usize;
+    let to = this.to as usize;
+    let length = this.copy.length as usize;
     let equal = old[from..from + length].iter().zip(&new[to..to + length]).filter(|(a, b)| a == b).count() as i64;
     let wrong = length as i64 - equal;
     let jumps = jump_cost(last, this) + next.map_or(0, |next| jump_cost(this, next) - jump_cost(last, next));

@@ -72,7 +72,8 @@ fn next_match(
     // The old position of `at` if the last copy continues.
     let continued = |at: usize| last.from + (at - last.to);
     let agrees = |at: usize| old.get(continued(at)) == Some(&new[at]);
-    let (mut at, mut counted) = (search_from, search_from);
+    let mut at = search_from;
+    let mut counted = search_from;
     // How many bytes from `at` to `counted` the last copy gets right.
     let mut right = 0;
     let mut misses = 0;
@@ -81,7 +82,8 @@ fn next_match(
         let run = old.get(continued(at)..).map_or(0, |old| common_prefix(old, &new[at..]));
         if run >= LONG_RUN_BYTES {
             at += run;
-            (counted, right) = (at, 0);
+            counted = at;
+            right = 0;
             continue;
         }
         let best = index.find(&new[at..], continued(at));
@@ -95,7 +97,8 @@ fn next_match(
         misses = if best.length < MIN_GAIN { misses + 1 } else { 0 };
         if misses >= MISSES_PER_SKIP {
             at += 1 + misses / MISSES_PER_SKIP;
-            (counted, right) = (at, 0);
+            counted = at;
+            right = 0;
             continue;
         }
         if best.length == right && right > 0 {
@@ -126,11 +129,14 @@ fn extend_backward(old: &[u8], new: &[u8]) -> usize {
 }
 
 fn best_length(are_equal: impl Iterator<Item = bool>) -> usize {
-    let (mut score, mut best, mut length) = (0i64, 0, 0);
+    let mut score = 0i64;
+    let mut best = 0;
+    let mut length = 0;
     for (index, is_equal) in are_equal.enumerate() {
         score += if is_equal { 1 } else { -1 };
         if score > best {
-            (best, length) = (score, index + 1);
+            best = score;
+            length = index + 1;
         }
     }
     length
@@ -139,12 +145,15 @@ fn best_length(are_equal: impl Iterator<Item = bool>) -> usize {
 /// Resolves an overlap of `overlap` new bytes between two matches. Returns how many of these bytes `first` should keep.
 fn split(old: &[u8], new: &[u8], first: ApproximateMatch, second: ApproximateMatch, overlap: usize) -> usize {
     let begin = first.length - overlap;
-    let (mut score, mut best, mut keep) = (0i64, 0, 0);
+    let mut score = 0i64;
+    let mut best = 0;
+    let mut keep = 0;
     for index in 0..overlap {
         let byte = new[second.to + index];
         score += i64::from(old[first.from + begin + index] == byte) - i64::from(old[second.from + index] == byte);
         if score > best {
-            (best, keep) = (score, index + 1);
+            best = score;
+            keep = index + 1;
         }
     }
     keep
@@ -195,7 +204,8 @@ mod tests {
 
     #[test]
     fn long_runs_with_few_changes_are_compared_quickly() {
-        let (old, mut new) = (vec![0; 200_000], vec![0; 200_000]);
+        let old = vec![0; 200_000];
+        let mut new = vec![0; 200_000];
         new[100_000] = 1;
         assert_eq!(copies(&old, &new).iter().map(|copy| copy.insert).sum::<u32>(), 0);
     }

@@ -42,7 +42,8 @@ impl FunctionTable {
 
     /// The index of the last function whose description begins at or before `position`.
     fn function_at(self, position: u32, old: &mut OldReader) -> u32 {
-        let (mut first, mut end) = (0, self.count);
+        let mut first = 0;
+        let mut end = self.count;
         while end - first > 1 {
             let middle = first + (end - first) / 2;
             if self.description(middle, old) <= position {
@@ -69,7 +70,8 @@ pub(super) fn find(chunk: &SearchChunk<'_>, old: &mut OldReader, found: &mut Vec
     while at < chunk.begin_before && at + 4 <= chunk.end_by {
         let position = chunk.position + at as u32;
         if let Some(reached) = next.filter(|&next| next <= position) {
-            (function, start) = (function + 1, reached);
+            function = function + 1;
+            start = reached;
             next = functions.description_after(function, old);
             tables = FunctionTable::table_count(start, old);
         }

@@ -65,7 +65,10 @@ pub(super) fn find_mixed(chunk: &SearchChunk<'_>, found: &mut Vec<AddressRef>) {
     let mut at = chunk.aligned(4);
     while at < chunk.begin_before && at + 4 <= chunk.end_by {
         let is_aligned = at % 8 == chunk.aligned(8) % 8;
-        if let Some(target) = chunk.pointer(at).filter(|_| is_aligned && at + 8 <= chunk.end_by) {
+        if is_aligned
+            && at + 8 <= chunk.end_by
+            && let Some(target) = chunk.pointer(at)
+        {
             found.push(AddressRef::new(at, FieldKind::Pointer, target));
             at += 8;
             continue;

@@ -39,7 +39,8 @@ fn create(old: &Files, new: &Files) -> RecompressingPatch {
 }
 
 fn create_saving(old: &Files, new: &Files, min_bytes: u64) -> RecompressingPatch {
-    let (limits, space) = (CreateLimits::with_threads(1), space(u64::MAX));
+    let limits = CreateLimits::with_threads(1);
+    let space = space(u64::MAX);
     let create = old
         .with_tree(|old| new.with_tree(|new| TreeDiff::new(old, new)?.create_recompressing(limits, &space, min_bytes)));
     create.expect("a patch")
@@ -249,14 +250,16 @@ fn a_tiny_xz_stream_stays_compressed_beside_a_longer_one() {
 
 #[test]
 fn wrong_corrections_are_damage_and_no_error_of_the_disk() {
-    let (unknown_kind, without_last_block) = ([7], [1, 1]);
+    let unknown_kind = [7];
+    let without_last_block = [1, 1];
     assert!(matches!(apply_forged(3, 100, &unknown_kind), Err(DeltaError::Damaged(_))));
     assert!(matches!(apply_forged(3, 100, &without_last_block), Err(DeltaError::Damaged(_))));
 }
 
 #[test]
 fn xz_that_needs_too_much_memory_is_refused() {
-    let (dictionary_64_mib, dictionary_96_mib) = (28, 29);
+    let dictionary_64_mib = 28;
+    let dictionary_96_mib = 29;
     assert_eq!(StreamCodec::from_number(32 * (1 + dictionary_96_mib)), None);
     let settings = Lzma2Settings::new(dictionary_64_mib).expect("as xz -9");
     let refused = settings.recompress(&mut io::empty(), (8 << 20) + 1, &mut io::sink()).expect_err("too long");

@@ -43,7 +43,8 @@ pub(super) fn windows(program: &Program) -> Vec<u8> {
     let sections =
         [(".text", ELF_HEADER, data, 0x2000_0000), (".rdata", data, unwind, 0), (".pdata", unwind, header, 0)];
     for (text, start, end, flags) in sections {
-        let (start, length) = (start as u32, (end - start) as u32);
+        let length = (end - start) as u32;
+        let start = start as u32;
         bytes.extend(name::<8>(text));
         bytes.extend(words(&[length, distance(start as usize), length, start, 0, 0, 0, flags]));
     }
@@ -58,7 +59,8 @@ pub(super) fn macos(program: &Program) -> Vec<u8> {
     let machine = if program.machine == Architecture::X86 { 0x0100_0007 } else { 0x0100_000c };
     let end = bytes.len();
     put(&mut bytes, 0, &words(&[0xfeed_facf, machine, 0, 0, 1]));
-    let (segment, sections) = (32, 104);
+    let segment = 32;
+    let sections = 104;
     put(&mut bytes, segment, &words(&[0x19, 72 + 2 * 80]));
     put(&mut bytes, segment + 64, &words(&[2]));
     for (at, text, start, end, flags) in
@@ -93,9 +95,13 @@ fn go_with_lengths(program: &Program, lengths: &[usize]) -> Vec<u8> {
     let (mut bytes, data) = program.content(ELF_HEADER);
     let starts = program.starts(ELF_HEADER);
     let count = starts.len() as u32;
-    let (mut names, mut counters, mut functions, mut descriptions) = (vec![], vec![0], vec![], vec![]);
+    let mut names = vec![];
+    let mut counters = vec![0];
+    let mut functions = vec![];
+    let mut descriptions = vec![];
     for (function, (start, instructions)) in starts.iter().zip(&program.functions).enumerate() {
-        let (code, name) = ((start - ELF_HEADER) as u32, names.len() as u32);
+        let code = (start - ELF_HEADER) as u32;
+        let name = names.len() as u32;
         names.extend(format!("main.function{function}\0").bytes());
         functions.extend([code, count * 8 + 4 + descriptions.len() as u32 * 4]);
         // The tables by program counter are longer if the function is.
@@ -127,7 +133,8 @@ fn go_with_lengths(program: &Program, lengths: &[usize]) -> Vec<u8> {
     bytes.resize(module, 0);
     let address = |position: usize| LOAD_ADDRESS + position as u64;
     let mut found_by = vec![0; 22];
-    (found_by[0], found_by[1]) = (address(table), address(table + GO_HEADER));
+    found_by[0] = address(table);
+    found_by[1] = address(table + GO_HEADER);
     found_by.extend([address(ELF_HEADER), address(data)]);
     // Data, memory, the types and constants are not looked at.
     found_by.extend([address(module); 16]);

@@ -60,7 +60,8 @@ fn tables() {
 fn scripts() {
     let script = |lines: std::ops::Range<u32>, name: &str| {
         lines.fold(String::new(), |mut script, line| {
-            let (verb, number) = (["get", "set", "find", "drop"][noise(line) as usize % 4], noise(line) >> 20);
+            let verb = ["get", "set", "find", "drop"][noise(line) as usize % 4];
+            let number = noise(line) >> 20;
             let _ = writeln!(script, "function {verb}{line}({name}) {{ return {name}.{verb}({number}); }}");
             script
         })
@@ -94,14 +95,16 @@ fn a_real_program() {
         );
         compile(directory.path(), name, &source)
     };
-    let (old, new) = (program("old", 40), program("new", 41));
+    let old = program("old", 40);
+    let new = program("new", 41);
     // The sizes differ with the compiler and its components. Without their first byte, the files are no programs.
     let as_plain_bytes = checked_patch(&old[1..], &new[1..]).len();
     check("a real program", &old, &new, as_plain_bytes / 3);
 }
 
 fn compile(directory: &Path, name: &str, source: &str) -> Vec<u8> {
-    let (input, output) = (directory.join(name).with_extension("rs"), directory.join(name));
+    let input = directory.join(name).with_extension("rs");
+    let output = directory.join(name);
     std::fs::write(&input, source).expect("a file for the source");
     let mut compiler = Command::new("rustc");
     compiler.args(["--edition=2024", "-O", "-Cstrip=symbols", "--crate-name=program", "-o"]).args([&output, &input]);

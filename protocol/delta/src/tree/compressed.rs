@@ -63,7 +63,8 @@ fn write_spans(spans: &[StreamSpan], out: &mut Vec<u8>) {
 
 /// Reads the spans of a file that has `length` bytes.
 fn read_spans(parameters: &mut &[u8], length: u64) -> io::Result<Vec<StreamSpan>> {
-    let (mut spans, mut position) = (Vec::new(), 0u64);
+    let mut spans = Vec::new();
+    let mut position = 0u64;
     while let number @ 1.. = read_varint(parameters)? {
         let start = position.saturating_add(read_varint(parameters)?);
         position = start.saturating_add(read_varint(parameters)?);
@@ -132,17 +133,20 @@ impl<'a, 't> DecompressedTree<'a, 't> {
 
     /// Replaces `streams` in `file` by their data, and appends their corrections. Returns the spans of the data.
     fn decompress(&mut self, file: usize, streams: &[StreamSpan]) -> io::Result<Vec<StreamSpan>> {
-        let (mut data, [tokens, blocks]) = (&self.spools.data, &self.spools.corrections);
-        let (mut input, file_start) = (self.open(file)?, data.length());
-        let (mut spans, mut position) = (Vec::new(), 0);
+        let mut data = &self.spools.data;
+        let [tokens, blocks] = &self.spools.corrections;
+        let mut input = self.open(file)?;
+        let file_start = data.length();
+        let mut spans = Vec::new();
+        let mut position = 0;
         for StreamSpan { codec, range } in streams {
             self.space.check_cancelled()?;
             copy_range(&mut *input, position..range.start, &mut data)?;
             let start = data.length();
             codec.decompress(&mut read_range(&mut *input, range.clone())?, &mut data)?;
             if let StreamCodec::Deflate(Some(preset)) = *codec {
-                let (mut compressed, mut data) =
-                    (read_range(&mut *input, range.clone())?, data.reader(start..u64::MAX));
+                let mut compressed = read_range(&mut *input, range.clone())?;
+                let mut data = data.reader(start..u64::MAX);
                 deflate::write_token_corrections(&mut compressed, &mut data, preset, &mut &*tokens)?;
                 deflate::write_block_corrections(&mut read_range(&mut *input, range.clone())?, &mut &*blocks)?;
             }

@@ -185,7 +185,9 @@ pub(super) fn read_extents(bytes: &mut &[u8], old: &[TreeEntry]) -> Result<Vec<F
     let mut extents = Vec::new();
     let mut next = 0usize;
     for _ in 0..read_varint(bytes)? {
-        let (skipped, start, unused) = (read_varint(bytes)?, read_varint(bytes)?, read_varint(bytes)?);
+        let skipped = read_varint(bytes)?;
+        let start = read_varint(bytes)?;
+        let unused = read_varint(bytes)?;
         let file = usize::try_from(skipped).ok().and_then(|skipped| next.checked_add(skipped)).ok_or(NO_SUCH_FILE)?;
         let length = old_length(old, file).and_then(|length| length.checked_sub(start)?.checked_sub(unused));
         extents.push(FileExtent { file, start, length: length.ok_or(NO_SUCH_FILE)? });

@@ -71,9 +71,11 @@ pub(super) fn plan_images(
 /// Estimates where `part` of a new file begins in the old file `base`: as far from the start as in the new file, or as
 /// far from the end. The second holds if the file grew or shrank before `part`.
 fn position_in_base(old: SourceTree<'_>, new: SourceTree<'_>, base: usize, part: &FileExtent) -> io::Result<i64> {
-    let (old_length, new_length) = (old.entries[base].length(), new.entries[part.file].length());
+    let old_length = old.entries[base].length();
+    let new_length = new.entries[part.file].length();
     let growth = new_length as i64 - old_length as i64;
-    let (mut old_file, mut new_file) = ((old.open)(base)?, (new.open)(part.file)?);
+    let mut old_file = (old.open)(base)?;
+    let mut new_file = (new.open)(part.file)?;
     let mut votes_for_moved = 0;
     for probe in 0..PROBES {
         let at = (part.start + part.length * probe / PROBES) as i64;

@@ -107,7 +107,8 @@ impl fmt::Display for CeremonyChange {
             }
             Self::SecurityFloor { product, from, to } => {
                 let text = |floor: &Option<String>| floor.clone().unwrap_or_else(|| "none".to_owned());
-                let (from, to) = (text(from), text(to));
+                let from = text(from);
+                let to = text(to);
                 write!(f, "{product}: the lowest version that may be installed is {to} instead of {from}")
             }
             Self::Guests { role, admitted } => {
@@ -156,10 +157,12 @@ fn diff_keys(
 }
 
 pub(super) fn diff_root(old: &Root, new: &Root, changes: &mut Vec<CeremonyChange>) {
-    let (version, expired_at) = (new.version, Some(old.expires));
+    let version = new.version;
+    let expired_at = Some(old.expires);
     changes.push(CeremonyChange::Renewed { role: RoleName::root(), version, expired_at, expires_at: new.expires });
     for top in TopRole::ALL {
-        let (a, b) = (old.role(top), new.role(top));
+        let a = old.role(top);
+        let b = new.role(top);
         let before: ListedKeys<'_> = a.keyids.iter().map(|keyid| (keyid, old.keys.get(keyid))).collect();
         let after: ListedKeys<'_> = b.keyids.iter().map(|keyid| (keyid, new.keys.get(keyid))).collect();
         diff_keys(&top.name(), (&before, a.threshold), (&after, b.threshold), changes);
@@ -186,7 +189,8 @@ pub(super) fn diff_root(old: &Root, new: &Root, changes: &mut Vec<CeremonyChange
 
 pub(super) fn diff_targets(role: &RoleName, old: Option<&Targets>, new: &Targets, changes: &mut Vec<CeremonyChange>) {
     let nothing = Targets::new(1, new.expires);
-    let (version, expired_at) = (new.version, old.map(|old| old.expires));
+    let version = new.version;
+    let expired_at = old.map(|old| old.expires);
     changes.push(CeremonyChange::Renewed { role: role.clone(), version, expired_at, expires_at: new.expires });
     let old = old.unwrap_or(&nothing);
     for (path, target) in &new.targets {
@@ -218,7 +222,8 @@ fn diff_floors(old: &Targets, new: &Targets, changes: &mut Vec<CeremonyChange>) 
     products.dedup();
     for product in products {
         let floor = |targets: &Targets| targets.security_floor.get(product).map(Version::to_string);
-        let (from, to) = (floor(old), floor(new));
+        let from = floor(old);
+        let to = floor(new);
         if from != to {
             changes.push(CeremonyChange::SecurityFloor { product: product.clone(), from, to });
         }

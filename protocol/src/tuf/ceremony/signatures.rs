@@ -50,7 +50,8 @@ impl Ceremony {
                 let has_signed = |keyid: &KeyId| draft.envelope.signatures().iter().any(|s| s.keyid == *keyid);
                 let (signed, missing): (Vec<_>, Vec<_>) =
                     signers.keys.into_iter().map(|(keyid, _)| keyid).partition(has_signed);
-                let (role, threshold) = (draft.role.clone(), signers.threshold);
+                let role = draft.role.clone();
+                let threshold = signers.threshold;
                 let reached = u64::try_from(signed.len()).is_ok_and(|count| count >= threshold);
                 quorums.push(Quorum { role, by, by_version, threshold, signed, missing, reached });
             }

@@ -104,7 +104,8 @@ fn two_of_three_holders_sign_copies_of_one_file() {
 
 #[test]
 fn a_key_under_the_id_of_another_is_refused() {
-    let (colleague, thief) = (public(30), public(66));
+    let colleague = public(30);
+    let thief = public(66);
     let new_root_key = root_edit(|root| root.with_role(TopRole::Root, 2, &publics(&[1, 2, 30])));
     let new_publisher = targets_edit(|targets| {
         let publisher = DelegatedRole::new(role("releases-app"), &["releases/app/*/*/*"]);
@@ -276,7 +277,8 @@ fn a_ceremony_names_its_repository() {
     assert_eq!(new_timestamp_key().repository(), trusted.repository());
     assert_eq!(new_timestamp_key().outdated_role(&trusted), None);
     assert!(!new_timestamp_key().is_applied(&trusted));
-    let (mut later, mut draft) = (trusted.clone(), new_timestamp_key());
+    let mut later = trusted.clone();
+    let mut draft = new_timestamp_key();
     draft.sign(&[&key(1), &key(2)]).expect("signed");
     later.update_root(&draft.finish().expect("whole").root.expect("a root").1).expect("the successor");
     assert!(draft.is_applied(&later));
@@ -306,7 +308,8 @@ proptest! {
     fn a_mutated_file_is_refused_or_is_itself(position: prop::sample::Index, byte: u8) {
         let mut draft = new_timestamp_key();
         draft.sign(&[&key(1)]).expect("signed");
-        let (mut file, base) = (draft.encode(), draft.base_root().bytes());
+let mut file = draft.encode();
+let base = draft.base_root().bytes();
         let position = position.index(file.len());
         let original = std::mem::replace(&mut file[position], byte);
         // An attacker without keys can only remove signatures, never change what is signed.
@@ -328,7 +331,8 @@ proptest! {
         let mut one = new_timestamp_key();
         one.sign(&[&key(1), &key(2), &key(3)]).expect("all");
         let (first, second) = order.split_at(split);
-        let (mut a, mut b) = (new_timestamp_key(), new_timestamp_key());
+let mut a = new_timestamp_key();
+let mut b = new_timestamp_key();
         for seed in first { a.sign(&[&key(*seed)]).expect("signed"); }
         for seed in second { b.sign(&[&key(*seed)]).expect("signed"); }
         a.merge(&b).expect("the same ceremony");

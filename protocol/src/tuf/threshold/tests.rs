@@ -37,7 +37,8 @@ fn outcome(envelope: &Envelope, keys: &KeyTable, keyids: &[KeyId], threshold: u6
 
 #[test]
 fn a_threshold_of_distinct_keys_is_enough() {
-    let (table, members) = (keys(&[1, 2, 3]), ids(&[1, 2, 3]));
+    let table = keys(&[1, 2, 3]);
+    let members = ids(&[1, 2, 3]);
     assert_eq!(outcome(&signed(&[1, 3]), &table, &members, 2), Ok(()));
     assert_eq!(outcome(&signed(&[1, 2, 3]), &table, &members, 2), Ok(()));
     assert_eq!(outcome(&signed(&[1]), &table, &members, 2), Err(1));
@@ -143,7 +144,8 @@ fn an_unknown_field_of_the_signed_part_is_covered_by_the_signature() {
 
 #[test]
 fn an_exact_envelope_has_no_surplus_signature() {
-    let (table, members) = (keys(&[1, 2, 3]), ids(&[1, 2, 3]));
+    let table = keys(&[1, 2, 3]);
+    let members = ids(&[1, 2, 3]);
     let authority = RoleAuthority { keys: &table, keyids: &members, threshold: 2 };
     assert_eq!(check_exact(&signed(&[1, 3]), &authority), Ok(()));
     assert!(check_exact(&signed(&[1, 2, 3]), &authority).is_err());
@@ -153,7 +155,8 @@ fn an_exact_envelope_has_no_surplus_signature() {
 
 #[test]
 fn surplus_and_unknown_signatures_are_trimmed_to_the_exact_form() {
-    let (table, members) = (keys(&[1, 2, 3]), ids(&[1, 2, 3]));
+    let table = keys(&[1, 2, 3]);
+    let members = ids(&[1, 2, 3]);
     let authority = RoleAuthority { keys: &table, keyids: &members, threshold: 2 };
     let bytes = exact_form(&signed(&[9, 3, 2, 1]), &authority).expect("enough signatures");
     let trimmed = Envelope::parse(&role("timestamp"), &bytes, MAX_TIMESTAMP_BYTES).expect("an envelope");

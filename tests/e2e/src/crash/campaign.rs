@@ -102,11 +102,13 @@ impl<'a> ScenarioRun<'a> {
 
     fn run_peer(&mut self, kill: KillPoint, full_after: Option<u64>) -> RunOutcome {
         let rig = self.rig;
-        let (begun, home) = (rig.start_count(LOOPING), &rig.home);
+        let begun = rig.start_count(LOOPING);
+        let home = &rig.home;
         let trouble = full_after.map(|step| (step, DiskFault::Full, home.clone()));
         rig.saves.work(true);
         let outcome = rig.run(self.scenario, kill, &RunOptions { fault: trouble, ..RunOptions::default() });
-        let (by_release, is_full) = (rig.start_count(LOOPING) > begun, DiskFault::Full.is_active(home));
+        let by_release = rig.start_count(LOOPING) > begun;
+        let is_full = DiskFault::Full.is_active(home);
         let disk = if is_full { " on a full disk" } else { "" };
         self.crashes.push(if by_release { "killed by its release".to_owned() } else { format!("{kill:?}{disk}") });
         // A peer that had finished was not killed in the middle of its work.

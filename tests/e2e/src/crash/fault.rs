@@ -120,7 +120,10 @@ impl CrashRig {
         let extra = RunOptions { fault: Some((step, fault, directory.to_owned())), ..RunOptions::default() };
         let mut peer = self.start(scenario, KillPoint::WhenDone, &extra, false);
         let mut seen = FaultReport { injected: false, waited: false, reported: false, messages: Vec::new() };
-        let (began, mut since, mut over, mut pending) = (Instant::now(), None, false, None);
+        let began = Instant::now();
+        let mut since = None;
+        let mut over = false;
+        let mut pending = None;
         loop {
             peer.require_alive();
             let waited = began.elapsed();

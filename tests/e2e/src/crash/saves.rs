@@ -111,7 +111,9 @@ impl SavedTexts {
     /// could end up in a release that was just left.
     fn save(&mut self, release: &Path, file: &'static str, is_alone: bool) -> io::Result<()> {
         self.count += 1;
-        let (text, path, own) = (format!("{:08}", self.count), release.join(file), release.join(OWN));
+        let text = format!("{:08}", self.count);
+        let path = release.join(file);
+        let own = release.join(OWN);
         let before = fs::read_to_string(&path).unwrap_or_default();
         let written = if is_alone { own.join("new") } else { path.clone() };
         let mut options = OpenOptions::new();

@@ -27,7 +27,8 @@ pub fn tar(bytes: &[u8]) -> bool {
     let memory = Path::new("/dev/shm");
     let directory = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() };
     let directory = directory.expect("a temporary directory");
-    let (artifact, staging) = (directory.path().join("artifact"), directory.path().join("staging"));
+    let artifact = directory.path().join("artifact");
+    let staging = directory.path().join("staging");
     let packed = zstd::encode_all(&stream[..], 1).expect("memory");
     fs::write(&artifact, &packed).expect("the artifact");
     fs::create_dir(&staging).expect("staging");

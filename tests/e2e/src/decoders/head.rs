@@ -69,7 +69,8 @@ pub fn evidence(bytes: &[u8]) -> bool {
             "snapshot" => repair(&Head::decode(part).ok()?, seeds, seeds).map(|head| head.encode()),
             _ => envelope_of::<Targets>(&evidence.role, part, seeds),
         };
-        let (one, other) = (seal(&evidence.one)?, seal(&evidence.other)?);
+        let one = seal(&evidence.one)?;
+        let other = seal(&evidence.other)?;
         Some(Evidence { one, other, ..evidence.clone() })
     };
     let Some(repaired) = sealed_by(&[TIMESTAMP, SNAPSHOT, TARGETS, CHANNELS, RELEASES]) else { return false };

@@ -79,9 +79,12 @@ fn round_trip(new: &[u8]) -> bool {
     let limits = CreateLimits::with_threads(1);
     let made =
         with_tree(&[], |old| with_tree(new, |new| TreeDiff::new(old, new)?.create_recompressing(limits, &space(), 0)));
-    let Some(patch) = made.ok().and_then(|made| made.bytes).filter(|_| new.len() <= MAX_NEW_BYTES) else {
+    let Some(patch) = made.ok().and_then(|made| made.bytes) else {
         return false;
     };
+    if new.len() > MAX_NEW_BYTES {
+        return false;
+    }
     assert!(apply(&[], &patch).as_deref() == Some(new), "a stream does not come back");
     true
 }
@@ -164,7 +167,8 @@ fn forged_seeds() -> [Vec<u8>; 5] {
 pub(super) fn seeds() -> Vec<Vec<u8>> {
     let mut seeds = Vec::new();
     for (mode, machine) in (0..).zip(Architecture::ALL) {
-        let (old, new) = (old_program(machine), Program::new(machine, 21).with_longer(3).file());
+        let old = old_program(machine);
+        let new = Program::new(machine, 21).with_longer(3).file();
         seeds.push([&[mode][..], &plain_patch(&[("file", &old)], &[("file", &new)])].concat());
     }
     seeds.extend([[&[2][..], STREAMS_PATCH].concat(), [&[3][..], NEW_STREAMS].concat(), vec![0]]);

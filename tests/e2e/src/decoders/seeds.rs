@@ -29,7 +29,8 @@ pub fn of(name: &str) -> Vec<Vec<u8>> {
 
 fn root() -> Vec<Vec<u8>> {
     let next = Root { version: 2, ..fixture().root.clone() };
-    let (old, new) = (key(TIMESTAMP).public(), key(STRANGER).public());
+    let old = key(TIMESTAMP).public();
+    let new = key(STRANGER).public();
     let added = next.clone().with_role(TopRole::Timestamp, 1, &[old.clone(), new.clone()]);
     let rotated = next.clone().with_role(TopRole::Timestamp, 2, &[new.clone(), key(SNAPSHOT).public()]);
     let targets = next.clone().with_role(TopRole::Targets, 1, std::slice::from_ref(&new));

@@ -195,7 +195,8 @@ impl FuzzSession {
 
     fn connect(&mut self, peer: &PeerId) {
         let address = "/ip4/192.0.2.9/tcp/4880".to_owned();
-        let (member, outbound) = (member(), false);
+        let member = member();
+        let outbound = false;
         self.swarm(SwarmInput::Connected { peer: peer.clone(), address: address.clone(), outbound, member });
         let source = DiscoverySource::Identify { remote: address.clone() };
         self.swarm(SwarmInput::Discovered { peer: peer.clone(), addresses: vec![address], source });

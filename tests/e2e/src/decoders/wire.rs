@@ -163,7 +163,8 @@ pub fn control_socket(bytes: &[u8]) -> bool {
     let written = encode(&request).expect("a request came as text and can go as text");
     let (head, body) = written.split_once("\r\n\r\n").expect("headers");
     let mut words = head.split(' ');
-    let (method, target) = (words.next().expect("a method"), words.next().expect("a path"));
+    let method = words.next().expect("a method");
+    let target = words.next().expect("a path");
     assert_eq!(decode(method, target, body.as_bytes()), Ok(request));
     true
 }

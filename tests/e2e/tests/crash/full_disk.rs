@@ -65,7 +65,8 @@ fn run_all(
         let workers: Vec<_> = scenarios
             .iter()
             .map(|scenario| {
-                let (own, run_one) = (scratch.join(format!("{scenario:?}")), &run_one);
+                let own = scratch.join(format!("{scenario:?}"));
+                let run_one = &run_one;
                 scope.spawn(move || run_one(*scenario, &own))
             })
             .collect();
@@ -191,7 +192,10 @@ impl LowSpacePeer {
 fn fault_message(status: &StatusView) -> Option<String> {
     let subscription = status.subscriptions.first()?;
     let waits = subscription.state != InstallState::Committed;
-    let mut texts = subscription.reason.iter().chain(&status.warnings).filter(|_| waits);
+    if !waits {
+        return None;
+    }
+    let mut texts = subscription.reason.iter().chain(&status.warnings);
     texts.find(|text| text.contains("free some space")).cloned()
 }
 

@@ -135,14 +135,16 @@ fn run_campaign(setup: CampaignSetup) {
         let swept: Vec<_> = workers.into_iter().map(|worker| worker.join().expect("no panic")).collect();
         let steps: BTreeMap<CrashScenario, u64> = swept.iter().flat_map(|(_, steps)| steps.iter().copied()).collect();
         for (worker, (rig, _)) in swept.into_iter().enumerate() {
-            let (stats, steps) = (&stats, steps.clone());
+            let stats = &stats;
+            let steps = steps.clone();
             let mut rng = SmallRng::seed_from_u64(random_seed() + worker as u64);
             let is_small = small_disk.is_some() && worker == WITH_A_SMALL_DISK;
             scope.spawn(move || kill_randomly(&rig, is_small, &steps, kills, &mut rng, stats));
         }
         steps
     });
-    let (deaths, violations) = (stats.kills_by_state(), stats.violations());
+    let deaths = stats.kills_by_state();
+    let violations = stats.violations();
     print_note(&format!(
         "{} kills ({} of them right after a step, of {steps:?}; {} on a full disk), {} recoveries, {} violations, in {:.0} s; the journal stood at {deaths:?}",
         stats.kills(),

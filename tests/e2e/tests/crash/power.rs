@@ -152,7 +152,7 @@ fn reported(rig: &CrashRig, state: &Path) -> Option<String> {
     };
     let line = database.last_entry(&rig.install_dir()).expect("readable");
     let installed = database.releases(&rig.install_dir()).expect("readable").installed;
-    installed.filter(|_| !line.is_some_and(is_under_way)).map(|installed| installed.release_dir)
+    if line.is_some_and(is_under_way) { None } else { installed.map(|installed| installed.release_dir) }
 }
 
 #[test]
@@ -162,7 +162,10 @@ fn a_power_cut_loses_nothing_that_was_reported() {
     let rig = CrashRig::prepare(PROGRAM, scratch.path(), &scratch.path().join("home"), &[]);
     let mut rng = SmallRng::seed_from_u64(random_seed());
     let totals = CrashStats::default();
-    let (mut trees, mut nodes, mut violations, mut without_syncs) = (0_u64, 0_u64, Vec::new(), 0_u64);
+    let mut trees = 0_u64;
+    let mut nodes = 0_u64;
+    let mut violations = Vec::new();
+    let mut without_syncs = 0_u64;
     for scenario in CrashScenario::PLAIN {
         let record = scratch.path().join(format!("steps-{scenario:?}"));
         rig.restore(scenario);
@@ -202,7 +205,8 @@ fn a_power_cut_loses_nothing_that_was_reported() {
             }
         }
         // The model agrees with the disk, or it proves nothing.
-        let (told, found) = (describe(&disk.as_seen(), Path::new("")), describe(&load(&mount), Path::new("")));
+        let told = describe(&disk.as_seen(), Path::new(""));
+        let found = describe(&load(&mount), Path::new(""));
         let unrecorded = differences(&found, &told);
         assert!(
             unrecorded.is_empty(),
@@ -230,7 +234,8 @@ fn a_power_cut_loses_nothing_that_was_reported() {
         }
     }
     violations.extend(totals.violations());
-    let (seconds, wrong) = (started.elapsed().as_secs_f64(), violations.len());
+    let seconds = started.elapsed().as_secs_f64();
+    let wrong = violations.len();
     print_note(&format!(
         "{trees} power cuts, {nodes} nodes started after one, {wrong} violations ({without_syncs} if nobody synced), in {seconds:.0} s"
     ));

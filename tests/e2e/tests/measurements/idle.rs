@@ -109,7 +109,8 @@ fn a_few_nodes_fall_silent_once_they_have_nothing_to_do() {
         let mut rates = Vec::new();
         while rates.last().is_none_or(|rate| *rate >= MAX_QUIET_BYTES_PER_SECOND) {
             assert!(rates.len() < MAX_SAMPLES, "bytes that a node wrote a second, one look after the other: {rates:?}");
-            let (before, clock) = (WireSample::of(&cluster).await, Instant::now());
+            let before = WireSample::of(&cluster).await;
+            let clock = Instant::now();
             tokio::time::sleep(SAMPLE_PERIOD).await;
             let written = WireSample::of(&cluster).await.since(before).written;
             rates.push(written / clock.elapsed().as_secs().max(1) / (PEERS as u64 + 1));
@@ -137,7 +138,8 @@ fn a_swarm_that_has_nothing_to_do() {
             .await;
         }
         tokio::time::sleep(SETTLE_PERIOD).await;
-        let (before, clock) = (WireSample::of(&cluster).await, Instant::now());
+        let before = WireSample::of(&cluster).await;
+        let clock = Instant::now();
         tokio::time::sleep(window).await;
         let traffic = WireSample::of(&cluster).await.since(before);
         let node_seconds = clock.elapsed().as_secs() * u64::try_from(count).expect("a few");

@@ -55,7 +55,8 @@ async fn a_seed_lists_a_large_fleet() {
         }
     }
     // The query that the dashboard makes.
-    let (clock, before) = (Instant::now(), processor_seconds());
+    let clock = Instant::now();
+    let before = processor_seconds();
     for _ in 0..15 {
         for request in [ApiRequest::Fleet(requests[0].1.clone()), ApiRequest::Channels { product: None, channel: None }]
         {
@@ -165,7 +166,8 @@ fn a_seed_takes_the_reports_of_a_large_fleet() {
     let now = Now { wall: start, mono_ms: 0 };
     let (engine, _) = repository.disk().start(config(peer(MACHINES), &repository, true), now, |_| ());
     let mut seed = TimedSeed { engine, now, spent: Duration::ZERO, progress: Vec::new() };
-    let (mut machines, mut nodes) = (Vec::new(), Vec::new());
+    let mut machines = Vec::new();
+    let mut nodes = Vec::new();
     for number in 0..MACHINES {
         let (peer, node) = machine(number, start);
         machines.push(peer.clone());
@@ -180,7 +182,8 @@ fn a_seed_takes_the_reports_of_a_large_fleet() {
     let halt = Some(HaltThreshold { failures_percent: 20, min_reports: 5, silence_s: Some(600) });
     let mut policy = ChannelPolicy { halt, has_reports: true, ..offering(semver::Version::new(1, 0, 0)) };
     // Five offers under way. Each opens its stages within the hour, which makes the seed count all machines again.
-    let (stages, mut artifact) = ("10@now,50@+10m,100@+20m".parse().expect("a schedule"), Digest::ZERO);
+    let stages = "10@now,50@+10m,100@+20m".parse().expect("a schedule");
+    let mut artifact = Digest::ZERO;
     for version in ["1.0.1", "1.0.2", "1.0.3", "1.0.4", "1.1.0"] {
         artifact = *repository.publish(version, version.as_bytes(), start).artifact();
         add_offer(&mut policy, &version.parse().expect("a version"), Some(&stages), start).expect("in order");

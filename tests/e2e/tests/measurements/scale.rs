@@ -134,7 +134,9 @@ async fn run(nodes: usize, seed_peers: usize, bytes: usize, quiet: Duration, dea
     let end_bytes = memory("self", "VmRSS:");
 
     let artifact = published.sha256;
-    let (mut duplicate_bytes, mut unsolicited_bytes, mut rejected_bytes) = (0, 0, 0);
+    let mut duplicate_bytes = 0;
+    let mut unsolicited_bytes = 0;
+    let mut rejected_bytes = 0;
     for peer in &cluster.peers {
         let file = peer.data_dir.join("artifacts").join(artifact.to_string()).join("data");
         assert_eq!(Digest::of(&fs::read(&file).expect("it is there")), artifact, "{}", file.display());
@@ -171,7 +173,8 @@ impl ScaleReport {
     fn print(&self) {
         let nodes = u64::try_from(self.nodes).expect("few");
         let spread = |counts: &[u64]| {
-            let (middle, last) = (counts[counts.len() / 2], counts[counts.len() - 1]);
+            let middle = counts[counts.len() / 2];
+            let last = counts[counts.len() - 1];
             format!("median {middle}, most {last}")
         };
         let per_node = |bytes: u64| format!("{} MiB, {} KiB a node", bytes >> 20, (bytes >> 10) / nodes);
@@ -194,7 +197,8 @@ impl ScaleReport {
         println!("  control bytes for a release     {}", spread(&self.control));
         println!("  copies out of the seed          {:.2}", self.seed_out_bytes as f64 / self.bytes as f64);
         let share = |bytes: u64| 100.0 * bytes as f64 / (nodes * self.bytes) as f64;
-        let (twice, unasked) = (share(self.duplicate_bytes), self.unsolicited_bytes);
+        let twice = share(self.duplicate_bytes);
+        let unasked = self.unsolicited_bytes;
         println!("  bytes twice, unasked, wrong     {twice:.2} %, {unasked}, {}", self.rejected_bytes);
     }
 }
@@ -202,7 +206,8 @@ impl ScaleReport {
 #[test]
 #[ignore = "measurement: two hundred nodes"]
 fn two_hundred_nodes() {
-    let (nodes, mebibytes) = (number("UPDRAFT_SCALE_NODES", 200), number("UPDRAFT_SCALE_MIB", 16));
+    let nodes = number("UPDRAFT_SCALE_NODES", 200);
+    let mebibytes = number("UPDRAFT_SCALE_MIB", 16);
     let quiet = Duration::from_secs(10);
     let seed_peers = number("UPDRAFT_SCALE_PLACES", nodes + 8);
     let report = runtime(nodes).block_on(run(nodes, seed_peers, mebibytes << 20, quiet, Duration::from_secs(900)));

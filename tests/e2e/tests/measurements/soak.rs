@@ -65,7 +65,8 @@ async fn release(cluster: &Cluster, numbers: std::ops::RangeInclusive<usize>) ->
 
 /// Samples the resources of the process. Now and then a node is busy, so the minimum counts.
 async fn sample(releases: usize) -> ResourceSample {
-    let (mut kept_bytes, mut descriptors) = (usize::MAX, usize::MAX);
+    let mut kept_bytes = usize::MAX;
+    let mut descriptors = usize::MAX;
     for _ in 0..20 {
         kept_bytes = kept_bytes.min(super::ALLOCATOR.allocated());
         descriptors = descriptors.min(super::open_descriptors());
@@ -147,7 +148,8 @@ async fn two_hundred_releases() {
         "{:>8} {:>9} {:>13} {:>12} {:>18}",
         "releases", "kept KiB", "resident MiB", "descriptors", "median seconds"
     );
-    let (mut samples, mut done) = (Vec::new(), 0);
+    let mut samples = Vec::new();
+    let mut done = 0;
     for releases in [WARM, 50, 100, 150, COUNT] {
         let mut times = release(&cluster, done + 1..=releases).await;
         times.sort_unstable();
@@ -163,7 +165,8 @@ async fn two_hundred_releases() {
         samples.push(sample);
         done = releases;
     }
-    let (warm, end) = (samples[0], samples[samples.len() - 1]);
+    let warm = samples[0];
+    let end = samples[samples.len() - 1];
     println!("memory for good: {} bytes a release", kept_each(warm, end));
     is_flat(warm, COUNT, MAX_KEPT_BYTES).await;
     disks_are_tidy(&cluster, COUNT).await;

@@ -77,7 +77,8 @@ struct InstallBench {
 
 impl InstallBench {
     fn new(directory: &Path, files: usize, bytes: usize) -> Self {
-        let (tree, artifact) = (directory.join("tree"), directory.join("artifact.tar.zst"));
+        let tree = directory.join("tree");
+        let artifact = directory.join("artifact.tar.zst");
         grow(&tree, files, bytes);
         let mut output = BufWriter::new(fs::File::create(&artifact).expect("writable"));
         let packed = pack(&tree, &mut output, &PackOptions { level: 3, max_mtime: None }, &mut |_| ()).expect("packed");
@@ -169,19 +170,23 @@ pub(super) fn disk() -> tempfile::TempDir {
 fn installing_takes_little_more_than_tar_and_sync() {
     let scratch = disk();
     let bench = InstallBench::new(scratch.path(), FILES, BYTES);
-    let (mut tar, mut install) = (Vec::new(), Vec::new());
+    let mut tar = Vec::new();
+    let mut install = Vec::new();
     for round in 1..=ROUNDS {
         let before = processor_seconds();
         tar.push(bench.tar());
         let between = processor_seconds();
         install.push(bench.install());
-        let (tar_work, install_work) = (between - before, processor_seconds() - between);
-        let (tar, install) = (tar[round - 1].as_secs_f64(), install[round - 1].as_secs_f64());
+        let tar_work = between - before;
+        let install_work = processor_seconds() - between;
+        let tar = tar[round - 1].as_secs_f64();
+        let install = install[round - 1].as_secs_f64();
         print_note(&format!(
             "round {round}: tar and sync {tar:.2} s, install {install:.2} s (processor: {tar_work:.1} s, {install_work:.1} s, removal included)"
         ));
     }
-    let (tar, install) = (spread(tar), spread(install));
+    let tar = spread(tar);
+    let install = spread(install);
     let ratio = install[1] / tar[1];
     print_note(&format!(
         "{FILES} files, {} MB (artifact {} MB), least, median and most of {ROUNDS}: tar and sync {tar:.2?} s, install {install:.2?} s, ratio {ratio:.2}",
@@ -251,7 +256,8 @@ fn peer_peaks(bytes: usize) -> (u64, u64) {
 #[test]
 #[ignore = "measurement: half a gigabyte goes from a seed to a peer"]
 fn the_memory_of_a_peer_does_not_grow_with_the_artifact() {
-    let (small, large) = (peer_peaks(50_000_000), peer_peaks(500_000_000));
+    let small = peer_peaks(50_000_000);
+    let large = peer_peaks(500_000_000);
     print_note(&format!("above idle: {} KiB for 50 MB, {} KiB for 500 MB", small.1 >> 10, large.1 >> 10));
     assert!(small.1 < MEMORY_BYTES && large.1 < MEMORY_BYTES, "{small:?} {large:?}");
 }

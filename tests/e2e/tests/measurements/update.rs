@@ -88,7 +88,8 @@ impl UpdateBench {
         unpack(&self.step.from, &self.artifacts[0]);
         place.switch(&release_dir(&self.step.from)).expect("switched");
         run_to_end(Command::new("sync").arg("-f").arg(&self.directory), "sync").succeeded();
-        let (started, name) = (Instant::now(), release_dir(&self.step.to));
+        let started = Instant::now();
+        let name = release_dir(&self.step.to);
         if with_patch {
             let patch = PatchFile { step: &self.step, path: self.patch.clone() };
             place.stage_patched("2", &[], &patch, &|| true).expect("patched");

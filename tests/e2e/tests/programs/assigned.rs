@@ -27,7 +27,8 @@ fn a_machine_installs_what_is_assigned_to_its_label_and_keeps_what_was_written_w
     let warned = seed.run(["assign", "app", "--to", "site=berlin"]).succeeded();
     assert!(warned.stderr.contains("no machine that this seed knows has the label site=berlin"), "{warned:#?}");
 
-    let (data_dir, apps) = (scratch.path().join("peer"), scratch.path().join("apps"));
+    let data_dir = scratch.path().join("peer");
+    let apps = scratch.path().join("apps");
     let settings =
         format!("labels = {{ site = \"berlin\" }}\n[assigned]\ndirectory = \"{}/{{product}}\"\n", apps.display());
     write(&data_dir.join("updraft.toml"), settings);

@@ -45,13 +45,15 @@ impl BucketFixture {
 
     fn seed(&self, name: &str, arguments: &[&str]) -> NodeProcess {
         give_credentials(&self.directory(name));
-        let (address, arguments) = (&self.addresses[usize::from(name == "two")], arguments.iter().copied());
+        let address = &self.addresses[usize::from(name == "two")];
+        let arguments = arguments.iter().copied();
         let arguments = ["seed", "--http", "127.0.0.1:0"].into_iter().chain(arguments);
         NodeProcess::start_at(PROGRAM, &self.directory(name), address, arguments)
     }
 
     fn take_over(&self, name: &str) -> NodeProcess {
-        let (bucket, key) = (self.store.bucket(), self.directory("one").join("bucket.key"));
+        let bucket = self.store.bucket();
+        let key = self.directory("one").join("bucket.key");
         self.seed(name, &["--take-over", &bucket, "--bucket-key", plain(&key)])
     }
 
@@ -93,8 +95,8 @@ fn machines_install_from_the_bucket_and_from_a_copy_in_it_while_there_is_no_seed
 
 #[test]
 fn a_seed_without_stored_keys_signs_its_requests_with_those_of_its_instance_role() {
-    let (scratch, runtime) =
-        (tempfile::tempdir().expect("a directory"), tokio::runtime::Runtime::new().expect("threads"));
+    let scratch = tempfile::tempdir().expect("a directory");
+    let runtime = tokio::runtime::Runtime::new().expect("threads");
     let (store, roles) = runtime.block_on(async { (FakeObjectStore::start().await, FakeRoleService::start().await) });
     PROGRAM.run(scratch.path(), ["init", "--product", "app"]).succeeded();
     let arguments = ["seed", "--http", "off", "--bucket", &store.bucket()];
@@ -111,7 +113,8 @@ fn a_seed_without_stored_keys_signs_its_requests_with_those_of_its_instance_role
 #[ignore = "needs SeaweedFS"]
 fn the_leader_and_its_standby_see_each_other_until_the_standby_is_the_leader() {
     let site = BucketFixture::open(&[]);
-    let (bucket, two) = (site.store.bucket(), site.directory("two"));
+    let bucket = site.store.bucket();
+    let two = site.directory("two");
     let mut leader = site.seed("one", &["--bucket", &bucket, "--name", "one"]);
     give_credentials(&two);
     fs::copy(site.directory("one").join("bucket.key"), two.join("bucket.key")).expect("the first start makes it");
@@ -147,7 +150,8 @@ fn fail_over_repeatedly(times: u64) {
     till.until("the first release", |status| has_installed(status, "1.0.0"));
     let news = PROGRAM.spawn(&till.data_dir, ["events", "-f", "--json"]);
     for time in 1..=times {
-        let (begun, next) = (format!("1.{time}.0"), format!("1.{time}.1"));
+        let begun = format!("1.{time}.0");
+        let next = format!("1.{time}.1");
         let mut publishing = PROGRAM.spawn(&seed.data_dir, site.publication(&begun));
         std::thread::sleep(Duration::from_millis(time * 37 % 600));
         if time % 3 != 0 {

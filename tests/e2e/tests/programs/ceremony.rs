@@ -133,7 +133,8 @@ fn a_ceremony_file_that_somebody_altered_is_refused_by_everybody() {
     let data_dir = repository(scratch.path());
     let thief = KeyHolder::new(scratch.path(), "thief");
     let honest = KeyHolder::new(scratch.path(), "honest");
-    let (evil, good) = (thief.generate("evil"), honest.generate("good"));
+    let evil = thief.generate("evil");
+    let good = honest.generate("good");
     let file = scratch.path().join("rotation.json");
     let add = format!("timestamp={}", plain(&good));
     PROGRAM.run(&data_dir, ["root", "draft", "--add-key", &add, "--output", plain(&file)]).succeeded();
@@ -326,7 +327,8 @@ fn an_exported_key_never_overwrites_anything() {
 fn a_key_under_a_passphrase_signs_with_it_alone() {
     let scratch = scratch();
     let data_dir = repository(scratch.path());
-    let (right, wrong) = (scratch.path().join("right"), scratch.path().join("wrong"));
+    let right = scratch.path().join("right");
+    let wrong = scratch.path().join("wrong");
     write(&right, "correct horse\n");
     write(&wrong, "battery staple\n");
     let passphrase = |command: &[&str], file: &Path| {
@@ -367,7 +369,8 @@ fn openssl_reads_an_encrypted_key_and_writes_one() {
     let ours = holder.keys.join("ours.pem");
     let read = openssl(&["pkey", "-in", plain(&ours), "-passin", &pass, "-noout", "-text"]).succeeded();
     assert!(read.stdout.to_lowercase().contains("ed25519"), "{read:?}");
-    let (fresh, theirs) = (scratch.path().join("fresh.pem"), scratch.path().join("theirs.pem"));
+    let fresh = scratch.path().join("fresh.pem");
+    let theirs = scratch.path().join("theirs.pem");
     openssl(&["genpkey", "-algorithm", "ed25519", "-out", plain(&fresh)]).succeeded();
     let convert = ["pkcs8", "-topk8", "-v2", "aes-256-cbc", "-in", plain(&fresh), "-out", plain(&theirs)];
     openssl(&[&convert[..], &["-passout", &pass]].concat()).succeeded();

@@ -35,7 +35,8 @@ impl ClientFixture {
     fn open(make: impl FnOnce(&Path)) -> Self {
         let scratch = tempfile::tempdir().expect("a temporary directory");
         let mut seed = seed(PROGRAM, scratch.path());
-        let (tree, data_dir) = (scratch.path().join("tree"), scratch.path().join("peer"));
+        let tree = scratch.path().join("tree");
+        let data_dir = scratch.path().join("peer");
         let directory = scratch.path().join("site");
         let directory = directory.display();
         let row = format!("[[subscriptions]]\nproduct = \"app\"\ndirectory = \"{directory}\"\nserve = true\n");
@@ -128,7 +129,8 @@ fn pip_and_npm_install_from_a_peer() {
 fn python_tuf_downloads_from_a_peer() {
     let clients_dir = clients(&["python/tuf"]);
     let site = ClientFixture::open(|tree| write(&tree.join("bin/app"), "the program"));
-    let (address, path) = (site.peer.http(), |name: &str| site.scratch.path().join(name));
+    let address = site.peer.http();
+    let path = |name: &str| site.scratch.path().join(name);
     write(&path("root.json"), http::get(&address, "/metadata/1.root.json", &[]).body);
     let releases = http::get(&address, "/update", &[]).json();
     let target = releases["releases"][0]["target"].as_str().expect("a release is offered").to_owned();

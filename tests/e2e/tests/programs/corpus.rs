@@ -88,7 +88,8 @@ fn all_pass(name: &str) {
             }
         }
     });
-    let (mut accepted, mut refused) = (0, 0);
+    let mut accepted = 0;
+    let mut refused = 0;
     for label in labels {
         match results.recv_timeout(DEADLINE) {
             Ok(Some(true)) => accepted += 1,

@@ -79,7 +79,8 @@ fn python_tuf_follows_the_repository_through_two_publications() {
 
     let first = content("first", 50_000);
     let published = fixture.publish("1.0.0", &first, &[]);
-    let (target, channel) = (text(&published, "target"), "channels/app/stable.json");
+    let target = text(&published, "target");
+    let channel = "channels/app/stable.json";
     let response = python_tuf(&fixture, &root, &[target, channel, "releases/app/9.9.9/any/nothing"]);
     assert_eq!(downloaded(&response, target), first);
     let policy: Value = serde_json::from_slice(&downloaded(&response, channel)).expect("JSON");
@@ -95,7 +96,8 @@ fn python_tuf_follows_the_repository_through_two_publications() {
     let policy: Value = serde_json::from_slice(&downloaded(&again, channel)).expect("JSON");
     assert_eq!(policy["version"], "1.1.0");
     for role in ["timestamp", "snapshot"] {
-        let (before, after) = (&response["versions"][role], &again["versions"][role]);
+        let before = &response["versions"][role];
+        let after = &again["versions"][role];
         assert!(after.as_u64() > before.as_u64(), "{role} stood still: {before} -> {after}");
     }
     assert_eq!(again["versions"]["timestamp"], published["timestamp_version"]);
@@ -139,7 +141,8 @@ const DASHBOARD: &str = include_str!("../../../../docs/monitoring/updraft-dashbo
 #[ignore = "needs Prometheus"]
 fn prometheus_scrapes_a_seed_and_understands_the_alert_rules_and_the_dashboard() {
     let mut fixture = InteropSeed::open();
-    let (rules, settings) = (fixture.path("alerts.yml"), fixture.path("prometheus.yml"));
+    let rules = fixture.path("alerts.yml");
+    let settings = fixture.path("prometheus.yml");
     write(&rules, ALERTS);
     let scraped = json!({ "job_name": "updraft", "static_configs": [{ "targets": [fixture.http] }] });
     let every = json!({ "scrape_interval": "1s", "evaluation_interval": "1s" });

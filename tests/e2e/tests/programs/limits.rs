@@ -81,7 +81,8 @@ fn a_limited_seed_stays_under_its_limit_and_says_which_and_why() {
     assert_eq!((&sent["product"], &sent["version"]), (&Value::from("app"), &Value::from("1.0.0")));
     assert_eq!(sent["bytes_sent_first"], SIZE, "every byte left once: {sent}");
 
-    let (seed_id, mirror_id) = (seed.status().peer_id, mirror.status().peer_id);
+    let seed_id = seed.status().peer_id;
+    let mirror_id = mirror.status().peer_id;
     let received = &mirror.json(["status"])["artifacts"][0];
     assert_eq!(received["sources"][0], serde_json::json!({ "peer_id": seed_id, "bytes": SIZE }));
     assert!(mirror.status().transfer.bytes_overhead_in > 0);

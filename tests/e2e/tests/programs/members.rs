@@ -25,7 +25,8 @@ fn a_stolen_machine_is_revoked_by_its_name_and_its_ticket_gets_a_successor() {
     let ticket = || text(&seed.json(["ticket", "--name", "acme"])["ticket"]).to_owned();
     let old = ticket();
     assert_eq!(ticket(), old, "it is the same until it is closed");
-    let (laptop, till) = (join(scratch.path(), "laptop-7", &old), join(scratch.path(), "till-1", &old));
+    let laptop = join(scratch.path(), "laptop-7", &old);
+    let till = join(scratch.path(), "till-1", &old);
     until("the names at the seed", || {
         let fleet = seed.json(["fleet", "--ticket", "acme"]);
         let nodes = fleet["nodes"].as_array().expect("the contract says so");

@@ -27,7 +27,8 @@ fn publish(seed: &NodeProcess, scratch: &Path, version: &str, length: usize) -> 
 #[test]
 fn an_air_gapped_machine_installs_from_a_stick_and_updates_from_the_next_copy() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
-    let (seed, stick) = (seed(PROGRAM, scratch.path()), scratch.path().join("my stick"));
+    let seed = seed(PROGRAM, scratch.path());
+    let stick = scratch.path().join("my stick");
     publish(&seed, scratch.path(), "1.0.0", 100_000);
     // A ticket that is there already stays. No node listens at the only address of this one.
     write(&stick.join("ticket"), seed.ticket(&["/ip4/127.0.0.1/tcp/1".to_owned()]));
@@ -51,7 +52,8 @@ fn an_air_gapped_machine_installs_from_a_stick_and_updates_from_the_next_copy() 
 #[test]
 fn a_first_copy_for_air_gapped_machines_gets_a_ticket() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
-    let (seed, stick) = (seed(PROGRAM, scratch.path()), scratch.path().join("stick"));
+    let seed = seed(PROGRAM, scratch.path());
+    let stick = scratch.path().join("stick");
     fs::create_dir(&stick).expect("writable");
     seed.run(["mirror", plain(&stick)]).succeeded();
     assert!(!stick.join("ticket").exists(), "web servers get none");
@@ -70,7 +72,8 @@ fn a_first_copy_for_air_gapped_machines_gets_a_ticket() {
 #[test]
 fn a_machine_uses_a_damaged_stick_again_once_it_is_mended() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
-    let (seed, stick) = (seed(PROGRAM, scratch.path()), scratch.path().join("stick"));
+    let seed = seed(PROGRAM, scratch.path());
+    let stick = scratch.path().join("stick");
     let target = publish(&seed, scratch.path(), "1.0.0", 100_000);
     write(&stick.join("ticket"), seed.ticket(&["/ip4/127.0.0.1/tcp/1".to_owned()]));
     seed.run(["mirror", plain(&stick), "--plain"]).succeeded();
@@ -92,8 +95,10 @@ fn a_machine_uses_a_damaged_stick_again_once_it_is_mended() {
 #[ignore = "needs python-tuf"]
 fn python_tuf_reads_a_copy_whenever_the_command_was_killed() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
-    let (seed, web) = (seed(PROGRAM, scratch.path()), scratch.path().join("web"));
-    let (root, memory) = (scratch.path().join("root.json"), scratch.path().join("tuf client"));
+    let seed = seed(PROGRAM, scratch.path());
+    let web = scratch.path().join("web");
+    let root = scratch.path().join("root.json");
+    let memory = scratch.path().join("tuf client");
     write(&root, http::get(&seed.http(), "/metadata/1.root.json", &[]).body);
     fs::create_dir(&web).expect("writable");
     publish(&seed, scratch.path(), "1.0.0", 1_000);
@@ -141,7 +146,8 @@ fn a_full_stick_keeps_its_copy_and_takes_the_next_one_when_there_is_space() {
     let copy = || seed.run(["mirror", plain(disk.path())]);
     copy().succeeded();
     let timestamp = || fs::read(disk.path().join(TIMESTAMP)).expect("a copy");
-    let (first, films) = (timestamp(), disk.path().join("films"));
+    let first = timestamp();
+    let films = disk.path().join("films");
     fill(&films, u64::MAX);
     publish(&seed, scratch.path(), "1.1.0", 2 << 20);
     copy().failed(1, "the disk is full");
@@ -154,7 +160,8 @@ fn a_full_stick_keeps_its_copy_and_takes_the_next_one_when_there_is_space() {
 #[test]
 fn a_copy_that_is_watched_follows_the_repository_and_nobody_else_writes_there() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
-    let (seed, web) = (seed(PROGRAM, scratch.path()), scratch.path().join("web"));
+    let seed = seed(PROGRAM, scratch.path());
+    let web = scratch.path().join("web");
     fs::create_dir(&web).expect("writable");
     let _running = PROGRAM.spawn(&seed.data_dir, ["mirror", plain(&web), "--watch"]);
     let timestamp = || fs::read(web.join(TIMESTAMP)).ok();

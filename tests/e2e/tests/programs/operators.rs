@@ -8,13 +8,15 @@ use crate::{BLOCKED_BY_POLICY, ERROR, PROGRAM};
 #[test]
 fn an_operator_sees_and_changes_only_the_products_of_his_ticket() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
-    let (seed, build) = (seed(PROGRAM, scratch.path()), scratch.path().join("build"));
+    let seed = seed(PROGRAM, scratch.path());
+    let build = scratch.path().join("build");
     write(&build, "1");
     seed.publish(&build, "1.0.0", &[]);
     seed.run(["publish", plain(&build), "--product", "secret", "--version", "1.0.0"]).succeeded();
     let _machine = installing_peer(PROGRAM, scratch.path(), "machine", &seed.ticket(&[]));
     let ticket = |name: &str, more: &[&str]| seed.run([&["ticket", "--name", name], more].concat()).succeeded().stdout;
-    let (watcher, limited) = (ticket("ci", &["--may", "watch"]), ticket("ops", &["--may", "rollout", "--only", "app"]));
+    let watcher = ticket("ci", &["--may", "watch"]);
+    let limited = ticket("ops", &["--may", "rollout", "--only", "app"]);
     let laptop = scratch.path().join("laptop");
     let remote =
         |ticket: &str, words: &[&str]| PROGRAM.run(&laptop, [words, &["--json", "--join", ticket.trim()]].concat());
@@ -52,13 +54,15 @@ fn an_operator_sees_and_changes_only_the_products_of_his_ticket() {
 #[test]
 fn the_ticket_that_has_published_a_release_cannot_approve_it() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
-    let (seed, build) = (seed(PROGRAM, scratch.path()), scratch.path().join("build"));
+    let seed = seed(PROGRAM, scratch.path());
+    let build = scratch.path().join("build");
     write(&build, "1");
     seed.publish(&build, "1.0.0", &[]);
     seed.run(["channel", "set", "app", "--approval", "on"]).succeeded();
     let [job, person] =
         ["ci", "ops"].map(|name| seed.run(["ticket", "--name", name, "--may", "rollout"]).succeeded().stdout);
-    let (key, elsewhere) = (seed.data_dir.join("keys/releases-app.pem"), scratch.path().join("ci"));
+    let key = seed.data_dir.join("keys/releases-app.pem");
+    let elsewhere = scratch.path().join("ci");
     write(&build, "2");
     let publish = [
         "publish",

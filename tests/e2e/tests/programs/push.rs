@@ -181,9 +181,11 @@ fn the_seed_signs_with_a_key_from_elsewhere() {
 #[test]
 fn the_key_may_come_through_a_pipe_and_the_fleet_says_by_which_ticket_the_build_machine_came() {
     let bed = PushFixture::new();
-    let (pipe, pem) = (bed.path("pipe"), fs::read(&bed.key).expect("readable"));
+    let pipe = bed.path("pipe");
+    let pem = fs::read(&bed.key).expect("readable");
     mknodat(CWD, &pipe, FileType::Fifo, Mode::from_raw_mode(0o600), 0).expect("a pipe");
-    let (source, ticket) = (bed.source("1.0.0", 1_000), bed.seed.ticket(&[]));
+    let source = bed.source("1.0.0", 1_000);
+    let ticket = bed.seed.ticket(&[]);
     let mut arguments = bed.arguments(&source, "1.0.0", &ticket, &["--rollout", "10@now,100@+1d"]);
     let key = arguments.iter().position(|argument| argument == "--key").expect("it was put there");
     arguments[key + 1] = plain(&pipe).to_owned();
@@ -206,10 +208,12 @@ pub(super) fn step(name: &str) -> String {
 #[test]
 fn the_documented_pipeline_publishes_fails_with_a_refused_release_and_keeps_no_key() {
     let bed = PushFixture::new();
-    let (runner, programs) = (bed.path("runner"), bed.path("bin"));
+    let runner = bed.path("runner");
+    let programs = bed.path("bin");
     script(&programs.join("updraft"), &format!("exec '{}' \"$@\"", PROGRAM.0));
     let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap_or_default());
-    let (key, ticket) = (fs::read_to_string(&bed.key).expect("readable"), bed.seed.ticket(&[]));
+    let key = fs::read_to_string(&bed.key).expect("readable");
+    let ticket = bed.seed.ticket(&[]);
     let run = |tag: &str, content: &str| {
         write(&runner.join("project/build/NAME"), content);
         let commands = step("Publish with a stored key")
@@ -330,7 +334,8 @@ fn a_push_goes_on_where_a_killed_one_stopped() {
 #[test]
 fn an_encrypted_publishers_key_opens_with_its_passphrase() {
     let bed = PushFixture::new();
-    let (ticket, secret) = (bed.seed.ticket(&[]), bed.path("passphrase"));
+    let ticket = bed.seed.ticket(&[]);
+    let secret = bed.path("passphrase");
     std::fs::write(&secret, "correct horse\n").expect("writable");
     let directory = bed.key.parent().expect("it is in a directory");
     let label = bed.key.file_stem().and_then(|stem| stem.to_str()).expect("a label");
@@ -371,7 +376,8 @@ fn a_killed_seed_keeps_the_old_set_and_takes_the_same_push_again() {
 #[test]
 fn two_machines_that_push_at_once_both_succeed() {
     let bed = PushFixture::new();
-    let (one, other) = (bed.source("one", 4_000_000), bed.source("other", 4_000_001));
+    let one = bed.source("one", 4_000_000);
+    let other = bed.source("other", 4_000_001);
     let ticket = bed.seed.ticket(&[]);
     let mut pushes = [
         bed.begin_push("ci-1", &one, "1.0.0", &ticket, &[]),

@@ -149,7 +149,8 @@ fn closed_hours(directory: &Path) -> String {
 #[test]
 fn an_urgent_install_and_a_rollback_wait_for_no_maintenance_window() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
-    let (seed, data_dir) = (seed(PROGRAM, scratch.path()), scratch.path().join("peer"));
+    let seed = seed(PROGRAM, scratch.path());
+    let data_dir = scratch.path().join("peer");
     write(&data_dir.join("updraft.toml"), closed_hours(&scratch.path().join("apps/app")));
     let peer = NodeProcess::start(PROGRAM, &data_dir, ["peer", "--join", &seed.ticket(&[])]);
     let publish = |version: &str| {

@@ -46,7 +46,8 @@ fn peer(internet: &mut TestInternet, site: usize, data_dir: &Path, ticket: &str)
 fn nodes_of_one_link_find_each_other_though_nobody_answers_where_the_ticket_says() {
     let mut internet = internet();
     let scratch = tempfile::tempdir().expect("a temporary directory");
-    let (site, data_dir) = (internet.site(RouterKind::SamePort), scratch.path().join("seed"));
+    let site = internet.site(RouterKind::SamePort);
+    let data_dir = scratch.path().join("seed");
     PROGRAM.run(&data_dir, ["init", "--product", "app"]).succeeded();
     let seed = internet.start(site, PROGRAM, &data_dir, ["seed", "--mdns", "--listen", "/ip6/::/tcp/0"]);
     internet.run(site, 0, "ip addr add fd00::2/64 dev eth0 nodad").succeeded();
@@ -84,7 +85,8 @@ fn a_peer_whose_address_changes_is_back_at_once() {
 fn a_seed_is_reached_at_an_address_that_it_got_after_its_start() {
     let mut internet = internet();
     let scratch = tempfile::tempdir().expect("a temporary directory");
-    let (site, data_dir) = (internet.site(RouterKind::Open), scratch.path().join("seed"));
+    let site = internet.site(RouterKind::Open);
+    let data_dir = scratch.path().join("seed");
     PROGRAM.run(&data_dir, ["init", "--product", "app"]).succeeded();
     let late = "/ip4/11.19.0.77/tcp/4880";
     let seed = internet.start(site, PROGRAM, &data_dir, ["seed", "--listen", late]);
@@ -250,7 +252,10 @@ fn milliseconds_to_connect(peer: &NodeProcess, others: usize) -> i64 {
         let (seeds, peers): (Vec<_>, Vec<_>) =
             answer["peers"].as_array()?.iter().partition(|row| row["standing"] == "seed");
         let connected = |row: &Value| row["connected_ms"].as_i64();
-        let last = peers.iter().filter_map(|row| connected(row)).min().filter(|_| peers.len() == others)?;
+        let last = peers.iter().filter_map(|row| connected(row)).min()?;
+        if peers.len() != others {
+            return None;
+        }
         Some(connected(seeds.first()?)? - last)
     })
 }

@@ -22,12 +22,13 @@ fn the_documented_script_names_the_machines_that_run_a_library() {
     let shell = SeedShell::new(&["security/bin/syft", "security/bin/osv-scanner", "jq", "zstd"]);
     shell.install("bin/who-runs", block(PAGE, "# who-runs"));
     let machine = |name| {
-        let (ticket, subscription) =
-            (shell.seed.ticket(&[]), format!("app={}", shell.path(name).join("app").display()));
+        let ticket = shell.seed.ticket(&[]);
+        let subscription = format!("app={}", shell.path(name).join("app").display());
         let arguments = ["peer", "--name", name, "--join", &ticket, "--subscribe", &subscription];
         NodeProcess::start(PROGRAM, &shell.path(name).join("node"), arguments)
     };
-    let (old, _new) = (machine("old"), machine("new"));
+    let old = machine("old");
+    let _new = machine("new");
     write(&shell.path("one/examplelib-1.0.dist-info/METADATA"), "Name: examplelib\nVersion: 1.0\n");
     shell.seed.publish(&shell.path("one"), "1.0.0", &[]);
     old.until("1.0.0", |status| has_installed(status, "1.0.0"));

@@ -15,7 +15,8 @@ const SMALL_ID: &str = "4f";
 #[test]
 fn both_seeds_report_the_duplicate_identity_before_one_of_them_signs() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
-    let (data_dir, restored) = (scratch.path().join("seed"), scratch.path().join("restored"));
+    let data_dir = scratch.path().join("seed");
+    let restored = scratch.path().join("restored");
     PROGRAM.run(&data_dir, ["init", "--product", "app"]).succeeded();
     write(&data_dir.join("node.key"), format!("{} -\n", SMALL_ID.repeat(32)));
     let start = ["seed", "--http", "off"];

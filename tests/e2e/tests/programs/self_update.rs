@@ -37,7 +37,8 @@ impl SelfUpdateFixture {
         let seed = seed(PROGRAM, scratch.path());
         let program = stripped(PROGRAM, scratch.path());
         let mut site = Self { scratch, seed, program, launcher: None, flags: flags.to_vec() };
-        let (data, directory) = (site.data(), site.directory());
+        let data = site.data();
+        let directory = site.directory();
         let pause = site.pause();
         let healthy = format!(
             "while test -e {}; do sleep 0.05; done; test -e good && bin/updraft --data-dir {} status >/dev/null",

@@ -42,7 +42,8 @@ impl SeedShell {
     pub(super) fn new(needed: &[&str]) -> Self {
         let installed = clients(needed);
         let scratch = tempfile::tempdir().expect("a temporary directory");
-        let (seed, home) = (seed(PROGRAM, scratch.path()), plain(scratch.path()));
+        let seed = seed(PROGRAM, scratch.path());
+        let home = plain(scratch.path());
         script(&scratch.path().join("bin/updraft"), &format!("exec '{}' \"$@\"", PROGRAM.0));
         let path = format!("{home}/bin:{}/security/bin:{}", plain(&installed), std::env::var("PATH").expect("set"));
         let variables = vec![

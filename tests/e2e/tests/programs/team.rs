@@ -22,8 +22,10 @@ fn audited(seed: &NodeProcess, kind: &str) -> Value {
 #[test]
 fn a_job_waits_through_the_approval_and_fails_with_the_output_of_the_canary() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
-    let (seed, build) = (seed(PROGRAM, scratch.path()), scratch.path().join("build"));
-    let (data_dir, directory) = (scratch.path().join("canary"), scratch.path().join("app"));
+    let seed = seed(PROGRAM, scratch.path());
+    let build = scratch.path().join("build");
+    let data_dir = scratch.path().join("canary");
+    let directory = scratch.path().join("app");
     let settings = format!(
         "report_output = true\n[[subscriptions]]\nproduct = 'app'\ndirectory = '{}'\nactivate = ['./run']",
         plain(&directory)
@@ -64,15 +66,17 @@ fn a_job_waits_through_the_approval_and_fails_with_the_output_of_the_canary() {
 #[test]
 fn the_history_names_users_tickets_and_keys() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
-    let (mut seed, build, keys) =
-        (seed(PROGRAM, scratch.path()), scratch.path().join("build"), scratch.path().join("keys"));
+    let mut seed = seed(PROGRAM, scratch.path());
+    let build = scratch.path().join("build");
+    let keys = scratch.path().join("keys");
     seed.run(["key", "generate", "anna", "--keys", plain(&keys)]).succeeded();
     let added = format!("releases-app={}", plain(&keys.join("anna.pub")));
     seed.run(["targets", "draft", "--add-key", &added, "--apply", "--yes"]).succeeded();
     let change = audited(&seed, "keys_changed");
 
     write(&build, "1");
-    let (ticket, key) = (seed.run(["ticket", "--name", "ci"]).succeeded().stdout, keys.join("anna.pem"));
+    let ticket = seed.run(["ticket", "--name", "ci"]).succeeded().stdout;
+    let key = keys.join("anna.pem");
     let publish = ["publish", plain(&build), "--product", "app", "--version", "1.0.0", "--join", ticket.trim()];
     PROGRAM.run(&scratch.path().join("ci"), publish.into_iter().chain(["--key", plain(&key)])).succeeded();
     let by = audited(&seed, "published")["by"].clone();
@@ -109,7 +113,8 @@ fn oauth2_proxy_signs_a_user_on_and_the_history_names_her() {
     let clients = clients(&[PROXY]);
     let directory = tempfile::tempdir().expect("a temporary directory");
     let scratch = directory.path();
-    let (seed, socket) = (seed(PROGRAM, scratch), scratch.join("dashboard.sock"));
+    let seed = seed(PROGRAM, scratch);
+    let socket = scratch.join("dashboard.sock");
     write(&scratch.join("build"), "1");
     seed.publish(&scratch.join("build"), "1.0.0", &[]);
     let public = ["dashboard", "--public-url", "http://updates.example.org", "--user-header", "X-Forwarded-User"];

@@ -57,7 +57,7 @@ fn subscription(status: &StatusView) -> &SubscriptionView {
 
 fn progress(status: &StatusView, version: &str) -> Option<TransferProgress> {
     let subscription = subscription(status);
-    subscription.progress.filter(|_| subscription.offered.as_deref() == Some(version))
+    if subscription.offered.as_deref() == Some(version) { subscription.progress } else { None }
 }
 
 fn holds(node: &NodeProcess, version: &str) -> bool {

@@ -68,7 +68,8 @@ impl<R: Clone> SimulatedBucket<R> {
     /// Sends a request. Returns the failure that the seed gets unless a response replaces it.
     pub(super) fn send(&mut self, request: BucketRequest<R>, link: BucketLink, now_ms: u64) -> AwaitedResponse<R> {
         self.request_count += 1;
-        let (number, is_read) = (self.request_count, matches!(request, BucketRequest::Read));
+        let number = self.request_count;
+        let is_read = matches!(request, BucketRequest::Read);
         let way = match link {
             BucketLink::Up { latency_ms } => Some((latency_ms, Some(latency_ms))),
             BucketLink::LosesWriteResponses { .. } if is_read => Some((1, Some(1))),

@@ -95,7 +95,10 @@ impl<R: Clone> SimulatedSeed<R> {
 
     /// Kills the seed. Its requests still arrive.
     pub fn crash(&mut self) {
-        (self.role, self.awaited, self.is_signing, self.has_read_backup) = (SeedRole::Off, None, false, false);
+        self.role = SeedRole::Off;
+        self.awaited = None;
+        self.is_signing = false;
+        self.has_read_backup = false;
     }
 
     /// Starts the seed, or restarts it.
@@ -107,7 +110,8 @@ impl<R: Clone> SimulatedSeed<R> {
             .as_ref()
             .map(|data| DirectoryState { versions: versions(&data.signed), ..self.directory.clone() });
         let election = Box::new(LeaderElection::new(self.run, policy, directory));
-        (self.role, self.due_ms) = (SeedRole::Candidate { election, policy, claim: None }, 0);
+        self.role = SeedRole::Candidate { election, policy, claim: None };
+        self.due_ms = 0;
     }
 
     pub(super) fn suspend(&mut self, duration_ms: u64, stops_clock: bool, now_ms: u64) {
@@ -126,13 +130,16 @@ impl<R: Clone> SimulatedSeed<R> {
     fn lead(&mut self, now_ms: u64) -> Option<(&mut SimulatedLease<R>, &mut SeedData<R>)> {
         let SeedRole::Leader(lease) = &mut self.role else { return None };
         self.due_ms = 0;
-        self.data.as_mut().filter(|_| now_ms >= self.suspended_until_ms).map(|data| (&mut **lease, data))
+        if now_ms >= self.suspended_until_ms { self.data.as_mut().map(|data| (&mut **lease, data)) } else { None }
     }
 
     pub(super) fn sign(&mut self, id: u64, now_ms: u64) -> bool {
         let is_signing = self.is_signing;
         // The engine hears of a change of the status later, so the lease must refuse by itself.
-        let Some((lease, data)) = self.lead(now_ms).filter(|_| !is_signing) else { return false };
+        let Some((lease, data)) = self.lead(now_ms) else { return false };
+        if is_signing {
+            return false;
+        }
         let signed = [&data.signed[..], &[id]].concat();
         lease.commit(versions(&signed), signed.clone(), SeedOutput::Announced(signed));
         self.is_signing = true;
@@ -166,7 +173,8 @@ impl<R: Clone> SimulatedSeed<R> {
 
     /// Handles the response that is due, or sends the next request. Returns what the seed shows to the outside.
     pub(super) fn step(&mut self, bucket: &mut SimulatedBucket<R>, now_ms: u64) -> Vec<SeedOutput<R>> {
-        let (now, response) = (self.now(now_ms), self.awaited.take().map(|awaited| awaited.response));
+        let now = self.now(now_ms);
+        let response = self.awaited.take().map(|awaited| awaited.response);
         let mut outputs = Vec::new();
         let request = match self.role {
             SeedRole::Off => None,
@@ -183,7 +191,8 @@ impl<R: Clone> SimulatedSeed<R> {
             None | Some(BucketResponse::Written(Ok(None))) => return Some(BucketRequest::Read),
             Some(BucketResponse::Read(Ok(found))) => found,
             Some(BucketResponse::Written(Ok(Some(etag)))) => {
-                let ((stamp, sent), signed) = (claim.take()?, self.data.as_ref()?.signed.clone());
+                let (stamp, sent) = claim.take()?;
+                let signed = self.data.as_ref()?.signed.clone();
                 self.directory.position = stamp.position;
                 if *policy == TakeoverPolicy::Never {
                     let heartbeat_ms = heartbeat_interval_ms(Some(self.takeover_timeout_ms));

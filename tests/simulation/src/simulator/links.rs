@@ -97,7 +97,9 @@ impl<E> Simulator<E> {
         let mut after_us = takes_us;
         let bytes = u64::from(part.block.length);
         let there = self.endpoints[to].link;
-        if let Some(rate) = self.paths.between_sites.filter(|_| here.site != there.site) {
+        if here.site != there.site
+            && let Some(rate) = self.paths.between_sites
+        {
             self.crossed_bytes += bytes;
             let free_us = &mut self.site_free_us[usize::from(here.site > there.site)];
             *free_us = (*free_us).max(self.now_us + after_us) + bytes * 1_000_000 / rate;

@@ -37,7 +37,8 @@ impl SimulatedNodes for SwarmModel {
             SimArrival::Block { from, block, .. } => self.block_arrives(node, from, block),
             SimArrival::Sent { to, artifact, block } => {
                 self.check_budget(node, block);
-                let (peer, now_ms) = (self.nodes[to].id.clone(), self.now_ms());
+                let peer = self.nodes[to].id.clone();
+                let now_ms = self.now_ms();
                 let outcome = self.nodes[node].fetch.block_sent(&peer, artifact, block, now_ms);
                 self.apply(node, outcome);
             }
@@ -81,7 +82,8 @@ impl SwarmModel {
                     let peer = self.nodes[with].id.clone();
                     let is_seed = self.nodes[with].is_seed;
                     let outcome = self.nodes[node].fetch.connected(&peer, is_seed);
-                    let (here, there) = (self.address(node), self.address(with));
+                    let here = self.address(node);
+                    let there = self.address(with);
                     let is_near = is_near(&format!("/ip4/{there}/tcp/4880"), &BTreeSet::from([here]));
                     self.nodes[node].fetch.set_near(&peer, is_near);
                     self.apply(node, outcome);
@@ -94,7 +96,8 @@ impl SwarmModel {
                 if let BlockOutcome::PieceRejected(piece) = &outcome {
                     watch.rejected(&self.manifest, *piece);
                 }
-                let (peer, artifact) = (self.nodes[from].id.clone(), self.artifact);
+                let peer = self.nodes[from].id.clone();
+                let artifact = self.artifact;
                 let outcome = self.nodes[node].fetch.block_arrived(&peer, artifact, block, outcome, now_ms);
                 self.apply(node, outcome);
             }
@@ -116,14 +119,16 @@ impl SwarmModel {
         {
             self.simulator.send(node, from, ControlMessage::Busy { handle, block, retry_after_ms: 60_000 });
         } else if self.simulator.has_session(node, from) && manners != HostBehaviour::Silent {
-            let (peer, now_ms) = (self.nodes[from].id.clone(), self.now_ms());
+            let peer = self.nodes[from].id.clone();
+            let now_ms = self.now_ms();
             let outcome = self.nodes[node].fetch.on_control(&peer, message, now_ms);
             self.apply(node, outcome);
         }
     }
 
     fn want(&mut self, node: usize) {
-        let (artifact, now_ms) = (self.artifact, self.now_ms());
+        let artifact = self.artifact;
+        let now_ms = self.now_ms();
         let outcome = self.nodes[node].fetch.want(artifact, now_ms);
         self.apply(node, outcome);
     }

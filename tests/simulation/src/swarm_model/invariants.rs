@@ -122,7 +122,8 @@ impl SwarmModel {
 
     /// Checks a request: never for a stored block, and for a block in flight only in the endgame.
     pub(super) fn check_request(&mut self, node: usize, block: BlockRange) {
-        let (here, asked) = (&mut self.nodes[node], &self.simulator.endpoints[node].requests);
+        let here = &mut self.nodes[node];
+        let asked = &self.simulator.endpoints[node].requests;
         let overlaps = |other: &BlockRange| other.offset < block.end() && block.offset < other.end();
         assert!(!leaves(block).any(|leaf| here.monitor.got.get(leaf)), "{node} asks for {block:?}, which it has");
         let is_doubly = asked.iter().any(|(.., other)| overlaps(other));
@@ -155,7 +156,7 @@ impl SwarmModel {
         watch.first += first;
         watch.repeats += bytes - first;
         let is_capped = is_seed && first < bytes && self.world.neighbours > 0;
-        if let Some(percent) = self.world.budget_percent.filter(|_| is_capped) {
+        if is_capped && let Some(percent) = self.world.budget_percent {
             let spent = (watch.first + watch.repeats) * WIRE_PERCENT / 100;
             let budget = self.world.length * u64::from(percent) / 100;
             assert!(spent <= budget + BUDGET_SLACK, "{} bytes of repeats are beyond the budget", watch.repeats);

@@ -26,7 +26,8 @@ impl SwarmModel {
 
     /// A node that died starts again with the pieces that it has.
     pub fn revive(&mut self, node: usize) {
-        let (is_seed, have) = (self.nodes[node].is_seed, self.nodes[node].have.clone());
+        let is_seed = self.nodes[node].is_seed;
+        let have = self.nodes[node].have.clone();
         self.nodes[node].fetch = self.scheduler(node, self.nodes[node].host, is_seed, &have);
         self.nodes[node].monitor = NodeMonitor::new(&self.nodes[node].have, &self.manifest);
         self.simulator.schedule(0, node, ModelEvent::Join);
@@ -103,7 +104,8 @@ impl SwarmModel {
 
     pub(super) fn disconnect(&mut self, node: usize, from: usize) {
         self.simulator.disconnect(node, from);
-        let (peer, now_ms) = (self.nodes[from].id.clone(), self.now_ms());
+        let peer = self.nodes[from].id.clone();
+        let now_ms = self.now_ms();
         let outcome = self.nodes[node].fetch.disconnected(&peer, now_ms);
         self.apply(node, outcome);
     }

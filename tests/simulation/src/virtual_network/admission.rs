@@ -27,7 +27,8 @@ impl VirtualNetwork {
 
     /// The handshake of a dial from `client` to `server`. Returns how each sees the other.
     fn shake_hands(&mut self, client: usize, server: usize) -> Result<(Member, Member), Refusal> {
-        let (peer, shown) = (self.nodes[client].id.clone(), &self.admission(client).credential);
+        let peer = self.nodes[client].id.clone();
+        let shown = &self.admission(client).credential;
         let refusal = match self.admit(server, client, shown) {
             Ok(here) => {
                 let response = self.admission(server).credential_for(&peer, shown);
@@ -51,7 +52,8 @@ impl VirtualNetwork {
             // A recovered seed has another identity at its old address.
             target = target.filter(|thief| is_at(*thief));
             if self.reaches(index, 0) {
-                let (found, address) = (self.nodes[0].id.clone(), host_of(&self.nodes[0].address).to_owned());
+                let found = self.nodes[0].id.clone();
+                let address = host_of(&self.nodes[0].address).to_owned();
                 self.later(index, SwarmInput::WrongPeer { expected: peer.clone(), found, address });
             }
         }
@@ -70,7 +72,8 @@ impl VirtualNetwork {
         let (there, here) = match self.shake_hands(index, other) {
             Ok(members) => members,
             Err(refusal) => {
-                let (reason, refusal) = (refusal.to_string(), Some(refusal));
+                let reason = refusal.to_string();
+                let refusal = Some(refusal);
                 self.later(index, SwarmInput::DialFailed { peer, addresses, reason, refusal });
                 return;
             }
@@ -103,7 +106,8 @@ impl VirtualNetwork {
     }
 
     pub(super) fn sign_revocations(&mut self, index: usize, notices: &[updraft_protocol::members::Revocation]) {
-        let (repository, key) = (self.nodes[index].start.config.repository, self.keys.key(&RoleName::members()));
+        let repository = self.nodes[index].start.config.repository;
+        let key = self.keys.key(&RoleName::members());
         self.soon(index, Input::Revoked(notices.iter().map(|notice| notice.sign(&repository, &key)).collect()));
     }
 }

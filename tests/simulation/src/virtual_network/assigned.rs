@@ -13,7 +13,9 @@ impl VirtualNetwork {
     pub fn add_labelled(&mut self, repository: &TestRepository, labels: Labels) -> usize {
         let ticket = Some(repository.ticket(vec![address(0)]));
         self.add_node_as(repository, StoredState::default(), false, |config| {
-            (config.ticket, config.installs_assigned, config.settings.labels) = (ticket, true, labels);
+            config.ticket = ticket;
+            config.installs_assigned = true;
+            config.settings.labels = labels;
         })
     }
 

@@ -32,7 +32,8 @@ impl VirtualNetwork {
 
     /// The seed holds an artifact that was packed there.
     pub(super) fn pack(&mut self, manifest: Arc<Manifest>) {
-        let (have, pieces) = (Bitmap::full(manifest.piece_count()), PieceStore::default());
+        let have = Bitmap::full(manifest.piece_count());
+        let pieces = PieceStore::default();
         let store = StoreModel { manifest: manifest.clone(), have, pieces };
         self.nodes[0].artifacts.insert(*manifest.artifact(), store);
         self.input(0, Input::ArtifactAdded(manifest));
@@ -57,7 +58,9 @@ impl VirtualNetwork {
     pub fn push_release(&mut self, release: &Release, manifest: Arc<Manifest>, rollout: Option<&RolloutSchedule>) {
         self.nodes[0].files.insert(MetaFile::Manifest { sha256: release.manifest.sha256 }, manifest.encode());
         self.pack(manifest);
-        let (view, now, channel) = (self.seed_view(), self.wall(), Channel::stable());
+        let view = self.seed_view();
+        let now = self.wall();
+        let channel = Channel::stable();
         let release = &Release { irreversible_since: irreversible_since(&view, release), ..release.clone() };
         let patch = self.make_patch(release, &view);
         let new = NewRelease { release, patches: patch.as_slice(), channel: &channel, rollout };
@@ -109,7 +112,9 @@ impl VirtualNetwork {
     /// # Panics
     /// If signing in memory fails, which would be a bug.
     pub fn try_change_channel(&mut self, change: &ChannelChange) -> Result<(), CommandRefusal> {
-        let (view, now, channel) = (self.seed_view(), self.wall(), Channel::stable());
+        let view = self.seed_view();
+        let now = self.wall();
+        let channel = Channel::stable();
         let changed = apply(&view, &product(), &channel, change, now)?;
         let mut draft = MetadataDraft::of(&view, now);
         draft.set_channel(&product(), &channel, &changed.policy);

@@ -206,7 +206,8 @@ impl VirtualNetwork {
     pub fn load_metadata(&mut self, index: usize, repository: &TestRepository) {
         self.keys = repository.keys.clone();
         self.nodes[index].files.extend(repository.files.clone());
-        let (head, files) = (repository.signed.head.clone(), repository.signed.files.clone());
+        let head = repository.signed.head.clone();
+        let files = repository.signed.files.clone();
         self.input(index, Input::Published { head, files });
     }
 

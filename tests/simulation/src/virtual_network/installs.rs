@@ -48,7 +48,8 @@ impl StoredState {
         let install = self.installs.entry(line.directory.clone()).or_default();
         if let Some(AttemptOutcome { installed, quarantine, .. }) = &line.outcome {
             if let Some((installed, previous)) = installed {
-                (install.installed, install.previous) = (Some(installed.clone()), previous.clone());
+                install.installed = Some(installed.clone());
+                install.previous = previous.clone();
                 install.proven.push(installed.clone());
             }
             install.quarantine.extend(quarantine.clone());
@@ -99,8 +100,8 @@ impl VirtualNetwork {
         let stored =
             StoredState { activation: ActivationSettings { steps, ..with_probation() }, ..StoredState::default() };
         self.add_node_as(repository, stored, !is_assigned, |config| {
-            (config.ticket, config.installs_assigned) =
-                (Some(repository.ticket_with(claims, vec![address(0)])), is_assigned);
+            config.ticket = Some(repository.ticket_with(claims, vec![address(0)]));
+            config.installs_assigned = is_assigned;
             configure(config);
         })
     }

@@ -57,8 +57,10 @@ impl VirtualNetwork {
     /// # Panics
     /// If signing in memory fails, which would be a bug.
     pub fn rotate_keys(&mut self, roles: &[RoleName]) {
-        let (view, now) = (self.seed_view(), self.wall());
-        let (mut root, expires) = (None, now.plus_days(365));
+        let view = self.seed_view();
+        let now = self.wall();
+        let mut root = None;
+        let expires = now.plus_days(365);
         let mut targets = Targets::clone(view.trusted.role(&RoleName::targets()).expect("a whole repository"));
         for role in roles {
             let key = [self.keys.replace(role).public()];
@@ -83,7 +85,8 @@ impl VirtualNetwork {
     /// identity and grant, and installs whatever it gets.
     pub fn recover(&mut self, repository: &TestRepository, since: UtcTime) -> usize {
         self.disconnect(0);
-        let (stolen, loot) = (self.nodes[0].id.clone(), self.nodes[0].stored.clone());
+        let stolen = self.nodes[0].id.clone();
+        let loot = self.nodes[0].stored.clone();
         let new: PeerId = peer_id(1_000 + self.nodes.len());
         let grant = Grant::of_seed(self.wall());
         let keys = self.keys.all(&RoleName::members());
@@ -92,7 +95,8 @@ impl VirtualNetwork {
         self.command(0, OperatorCommand::Recover { since, former_grants });
         let seed = &mut self.nodes[0];
         seed.address = seed.address.replace(&stolen.to_string(), &new.to_string());
-        (seed.id, seed.start.config.me) = (new.clone(), new.clone());
+        seed.id = new.clone();
+        seed.start.config.me = new.clone();
         self.by_id.insert(new, 0);
         self.restart(0);
         self.disconnect(0);

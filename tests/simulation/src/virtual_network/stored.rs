@@ -129,12 +129,15 @@ impl VirtualNetwork {
         let (engine, effects) = start.engine();
         let nodes = start.stored.machines.clone().into_iter().collect();
         let turns = start.stored.turns.clone();
-        let (tickets, overrides) =
-            (start.stored.tickets.values().cloned().collect(), start.stored.overrides.clone().into_iter().collect());
+        let tickets = start.stored.tickets.values().cloned().collect();
+        let overrides = start.stored.overrides.clone().into_iter().collect();
         let node = &mut self.nodes[index];
         node.stored.clone_from(&start.stored);
-        (node.engine, node.start, node.log) = (engine, start, Vec::new());
-        (node.online, node.is_off) = (true, false);
+        node.engine = engine;
+        node.start = start;
+        node.log = Vec::new();
+        node.online = true;
+        node.is_off = false;
         self.apply_effects(index, effects);
         self.input(
             index,

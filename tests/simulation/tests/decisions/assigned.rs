@@ -209,8 +209,8 @@ fn a_removal_waits_for_a_hold_and_reports_it() {
     hold_editor(&mut fleet);
     fleet.assign("editor", "stable", "1.0.0", &[], &[]);
     assert!(!fleet.network.run_until(SOON_MS, |network| installed(network, 1).is_empty()));
-    let (record, followed) =
-        (&fleet.network.engine(0).fleet()[fleet.network.id(1)], (product("editor"), Channel::stable()));
+    let record = &fleet.network.engine(0).fleet()[fleet.network.id(1)];
+    let followed = (product("editor"), Channel::stable());
     let policy = offering("1.0.0".parse().expect("a version"));
     let shown = machine_status(record, &followed, Some(&policy), MachinePresence::Connected, fleet.network.wall());
     assert_eq!(shown.gate, Some(GateName::Hold), "although it runs the newest release");

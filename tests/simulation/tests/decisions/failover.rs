@@ -84,7 +84,9 @@ fn an_old_backup_never_replaces_a_newer_directory() {
 fn a_leader_yields_to_a_successor_that_writes_no_positions() {
     let mut group = group(1);
     let backup = group.bucket.backup.as_mut().expect("written");
-    (backup.etag, backup.stamp.run, backup.stamp.position) = ("other".to_owned(), u64::MAX, None);
+    backup.etag = "other".to_owned();
+    backup.stamp.run = u64::MAX;
+    backup.stamp.position = None;
     group.run_for(TIMEOUT_MS / 2);
     assert_eq!(group.leaders(), [0; 0]);
     group.run_for(2 * TIMEOUT_MS);

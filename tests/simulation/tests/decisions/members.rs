@@ -137,7 +137,8 @@ fn guests_get_releases_from_the_seed_and_each_other_and_never_meet_a_member() {
     let mut repository = TestRepository::new(network.wall());
     repository.admit_guests(network.wall());
     repository.sign(network.wall());
-    let (members, guests) = ([1, 2], [3, 4]);
+    let members = [1, 2];
+    let guests = [3, 4];
     for _ in 0..=members.len() {
         network.add(&repository, true);
     }

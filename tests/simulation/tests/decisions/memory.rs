@@ -92,8 +92,10 @@ struct EngineFixture {
 
 impl EngineFixture {
     fn new(repository: TestRepository) -> Self {
-        let (now, disk) = (Now { wall: at(0), mono_ms: 0 }, repository.disk());
-        let (memory, bans) = (MetadataMemory::default(), Vec::new());
+        let now = Now { wall: at(0), mono_ms: 0 };
+        let disk = repository.disk();
+        let memory = MetadataMemory::default();
+        let bans = Vec::new();
         let (engine, effects) = start(&repository, &disk, &memory, &bans, now, false);
         let mut machine = Self { engine, repository, disk, memory, bans, now, effects: Vec::new(), is_seed: false };
         machine.apply(effects);

@@ -42,10 +42,13 @@ fn setting(name: &str) -> Option<u64> {
 /// Plays the histories of these seeds on all processors, until they have had `max_steps`. Fails with a shrunk history at
 /// the first violation.
 fn check(seeds: impl Iterator<Item = u64> + Send, max_steps: u64) {
-    let (start, seeds) = (Instant::now(), Mutex::new(seeds));
-    let (histories, steps, failed_seed) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(u64::MAX));
+    let start = Instant::now();
+    let seeds = Mutex::new(seeds);
+    let histories = AtomicU64::new(0);
+    let steps = AtomicU64::new(0);
+    let failed_seed = AtomicU64::new(u64::MAX);
     let is_over = || failed_seed.load(Relaxed) != u64::MAX || steps.load(Relaxed) >= max_steps;
-    let next_seed = || seeds.lock().expect("a run catches its panics").next().filter(|_| !is_over());
+    let next_seed = || if is_over() { None } else { seeds.lock().expect("a run catches its panics").next() };
     let work = || {
         while let Some(seed) = next_seed() {
             let history = history_of(seed);

@@ -94,7 +94,8 @@ impl PatchingNode {
         let held = holds.then(|| (old.clone(), Some(Bitmap::full(old.piece_count()))));
         let config = config(PeerId::from_bytes(&[1; 8]).expect("in bounds"), repository, false);
         let grant = repository.grant(&config.me, claims, start());
-        let (now, id) = (Now { wall: start(), mono_ms: 0 }, config.repository);
+        let now = Now { wall: start(), mono_ms: 0 };
+        let id = config.repository;
         let (engine, effects) = repository.disk().start(config, now, |found| {
             found.membership.grant = Some(grant);
             found.artifacts.extend(held);
@@ -102,7 +103,8 @@ impl PatchingNode {
         });
         let mut node = Self { new, patch, repository: id, engine, now, effects };
         let address = "/ip4/192.0.2.1/tcp/1".to_owned();
-        let (peer, member) = (neighbour(), member());
+        let peer = neighbour();
+        let member = member();
         node.input(Input::Swarm(SwarmInput::Connected { peer, address, outbound: false, member }));
         let message = ControlMessage::Hello(Hello::default());
         node.input(Input::Swarm(SwarmInput::Control { peer: neighbour(), message }));
@@ -176,7 +178,8 @@ impl PatchingNode {
 
     /// The neighbour begins to download the whole new release.
     fn is_asked_for_the_artifact(&mut self) {
-        let (artifact, have) = (*self.new.artifact(), Bitmap::empty(self.new.piece_count()).as_bytes().to_vec());
+        let artifact = *self.new.artifact();
+        let have = Bitmap::empty(self.new.piece_count()).as_bytes().to_vec();
         let message = ControlMessage::Announce { handle: 0, artifact, wants: true, have };
         self.input(Input::Swarm(SwarmInput::Control { peer: neighbour(), message }));
     }
@@ -332,7 +335,8 @@ fn a_neighbour_that_lacked_a_manifest_is_retried_as_soon_as_it_downloads_the_rel
 #[test]
 fn an_unsigned_manifest_is_refused_and_its_sender_banned() {
     let mut node = PatchingNode::new(false, 1_000);
-    let (wanted, other) = (node.request_for(&node.new).expect("it is wanted"), node.patch.encode());
+    let wanted = node.request_for(&node.new).expect("it is wanted");
+    let other = node.patch.encode();
     node.respond(wanted, MetaResponse::File(other));
     assert!(!node.effects.iter().any(|effect| matches!(effect, Effect::Store(StoreEffect::Open { .. }))));
     assert!(node.effects.iter().any(|effect| matches!(effect, Effect::Swarm(SwarmEffect::Ban { .. }))));

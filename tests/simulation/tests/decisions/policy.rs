@@ -87,13 +87,16 @@ struct TestMachine<'a> {
 
 impl Default for TestMachine<'_> {
     fn default() -> Self {
-        let (quarantine, windows) = (BTreeMap::new(), OwnWindows::default());
+        let quarantine = BTreeMap::new();
+        let windows = OwnWindows::default();
         Self { installed: Some("1.0.0"), id: b"node", labels: Labels::new(), quarantine, is_immediate: false, windows }
     }
 }
 
 fn decide(view: &CatalogView, node: &TestMachine<'_>, now: UtcTime) -> Plan {
-    let (product, channel, platform) = (app(), Channel::stable(), Platform::any());
+    let product = app();
+    let channel = Channel::stable();
+    let platform = Platform::any();
     let installed = node.installed.map(version);
     let until = Some(now.plus_days(1));
     let request = InstallRequest { version: None, is_immediate: true };

@@ -138,7 +138,9 @@ impl RetainingMachine {
 
     /// Starts a session with the neighbour.
     fn connect(&mut self) {
-        let (peer, address, member) = (neighbour(), "/ip4/192.0.2.1/tcp/1".to_owned(), member());
+        let peer = neighbour();
+        let address = "/ip4/192.0.2.1/tcp/1".to_owned();
+        let member = member();
         self.input(Input::Swarm(SwarmInput::Connected { peer, address, outbound: false, member }));
         let message = ControlMessage::Hello(Hello::default());
         self.input(Input::Swarm(SwarmInput::Control { peer: neighbour(), message }));
@@ -217,7 +219,8 @@ fn an_artifact_with_a_corrupt_manifest_is_recovered_if_needed_and_removed_otherw
     );
     let inventory = node.engine.inventory();
     let bytes = |version: &str| inventory.iter().find(|held| held.artifact == published.artifact(version));
-    let (old, current) = (bytes("1.0.0").expect("listed"), bytes("1.4.0").expect("listed"));
+    let old = bytes("1.0.0").expect("listed");
+    let current = bytes("1.4.0").expect("listed");
     assert_eq!((old.bytes_done, old.need), (1 << 30, None));
     assert_eq!((current.bytes_done, current.need), (1 << 30, Some(Need::Installed)));
     assert_eq!(published.versions(&node.removed()), ["1.0.0", "1.1.0", "1.2.0"]);
@@ -441,7 +444,8 @@ fn neighbours_are_notified_and_late_requests_are_no_alarm() {
     let mut node = published.node(role, MetadataMemory::default(), &[]);
     node.connect();
     let say = |message| Input::Swarm(SwarmInput::Control { peer: neighbour(), message });
-    let (artifact, block) = (published.artifact("1.0.0"), BlockRange { offset: 0, length: 5 });
+    let artifact = published.artifact("1.0.0");
+    let block = BlockRange { offset: 0, length: 5 };
     node.input(say(ControlMessage::Announce { handle: 9, artifact, wants: true, have: vec![0] }));
     node.input(say(ControlMessage::Request { handle: 9, block }));
     let sends = |node: &RetainingMachine| {
@@ -462,7 +466,8 @@ fn bytes_of_removed_artifacts_still_count() {
     let published = PublishedReleases::new();
     let role = RetentionRole::Installs { current: "1.4.0", previous: Some("1.3.0") };
     let mut node = published.node(role, MetadataMemory::default(), &[]);
-    let (artifact, block) = (published.artifact("1.0.0"), BlockRange { offset: 0, length: 5 });
+    let artifact = published.artifact("1.0.0");
+    let block = BlockRange { offset: 0, length: 5 };
     node.input(Input::Swarm(SwarmInput::BlockSent { peer: neighbour(), artifact, block }));
     assert_eq!(node.engine.fetch().totals().sent, 5);
     assert!(node.removed().contains(&artifact));

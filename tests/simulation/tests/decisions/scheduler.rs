@@ -74,7 +74,8 @@ fn a_small_release_leaves_the_seed_about_once() {
 
 #[test]
 fn a_thin_seed_far_away_does_not_delay_the_second_of_two_peers() {
-    let (length, rate) = (16 * MIB, 20 * MBIT);
+    let length = 16 * MIB;
+    let rate = 20 * MBIT;
     for random_seed in 1..=4 {
         let mut world = plain(length, random_seed);
         world.latency_us = 40_000;
@@ -97,7 +98,8 @@ fn thin_uplinks_are_spent_once_too_budget_or_not() {
 #[test]
 fn limits_are_used_up_and_kept() {
     const LIMIT: u64 = MIB;
-    let (peers, length) = (8, 34 * MIB);
+    let peers = 8;
+    let length = 34 * MIB;
     let limited = HostProfile { upload_limit: Some(LIMIT), download_limit: Some(2 * LIMIT), ..HostProfile::new(FAST) };
     let mut model = SwarmModel::new(plain(length, 1), limited);
     for _ in 0..peers {
@@ -132,7 +134,8 @@ fn a_hundred_peers_come_close_to_the_bound() {
 
 #[test]
 fn latency_costs_little() {
-    let (peers, length) = (8, 64 * MIB);
+    let peers = 8;
+    let length = 64 * MIB;
     let mut world = plain(length, 3);
     world.latency_us = 20_000;
     world.loss_ppm = 1_000;
@@ -146,7 +149,8 @@ fn latency_costs_little() {
 
 #[test]
 fn a_budget_caps_what_leaves_a_fast_seed_and_peers_do_the_rest() {
-    let (peers, length) = (16, 64 * MIB);
+    let peers = 16;
+    let length = 64 * MIB;
     let (mut model, _) = crowd(peers, length, 250 * MBIT, 50 * MBIT, Some(120));
     // With 1.2 copies from the seed the peers have to send the others.
     let bound = length * (peers as u64 * 10 - 12) * 100_000 / (peers as u64 * 50 * MBIT);
@@ -176,7 +180,8 @@ fn a_budget_holds_for_a_second_seed_that_is_fetching_itself() {
 #[test]
 fn seeds_whose_budgets_are_used_up_keep_no_piece_to_themselves() {
     for random_seed in 1..=4 {
-        let (peers, length) = (8, 16 * MIB);
+        let peers = 8;
+        let length = 16 * MIB;
         let mut world = plain(length, random_seed);
         world.budget_percent = Some(100);
         let mut model = SwarmModel::new(world, HostProfile::new(FAST));
@@ -336,7 +341,8 @@ fn a_crowd_spreads_its_first_requests_to_a_complete_peer_over_time() {
     }
     assert!(model.run_until(30_000_000, SwarmModel::all_done));
     let first: Vec<u64> = (2..2 + peers).filter_map(|peer| model.first_request_us(peer)).collect();
-    let (soonest, latest) = (first.iter().min().expect("somebody asked"), first.iter().max().expect("as above"));
+    let soonest = first.iter().min().expect("somebody asked");
+    let latest = first.iter().max().expect("as above");
     assert!(latest - soonest > 25_000, "all asked within {} us", latest - soonest);
     assert!(*latest < 100_000, "somebody began to ask after {latest} us");
 }
@@ -356,8 +362,10 @@ fn table() {
                 threads.spawn(move || {
                     let report = run(scenario, peers, 64 * MIB, random_seed);
                     assert!(report.complete, "{scenario} with {peers} peers: {report:?}");
-                    let (ratio, copies) = (report.ratio(), report.seed_copies);
-                    let (waste, control) = (report.waste * 100.0, report.control * 100.0);
+                    let ratio = report.ratio();
+                    let copies = report.seed_copies;
+                    let waste = report.waste * 100.0;
+                    let control = report.control * 100.0;
                     println!("| {scenario} | {peers} | {ratio:.2} | {copies:.2} | {waste:.2} % | {control:.2} % |");
                 });
             }

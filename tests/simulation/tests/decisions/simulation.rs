@@ -132,7 +132,8 @@ fn a_log_of_inputs_replays_a_whole_run() {
     assert!(network.run_until(5_000, |n| (1..=3).all(|peer| n.head_version(peer) == 1)));
     network.publish(&mut repository, "1.0.0", &artifact(1, 1));
     assert!(network.run_until(20_000, |n| all_installed(n, 1..=3, "1.0.0")));
-    let (product, reason) = ("app".parse::<Product>().expect("a name"), "not on a friday".to_owned());
+    let product = "app".parse::<Product>().expect("a name");
+    let reason = "not on a friday".to_owned();
     network.command(1, OperatorCommand::Hold { product: product.clone(), version: None, reason });
     network.publish(&mut repository, "1.1.0", &artifact(1, 2));
     assert!(network.run_until(20_000, |n| all_installed(n, 2..=3, "1.1.0")));

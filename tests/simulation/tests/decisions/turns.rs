@@ -89,7 +89,8 @@ impl RollingFleet {
 
     /// Lets time pass until all machines have a version.
     fn run_until_installed(&mut self, version: &str, at_once: usize) {
-        let (machines, limit_ms) = (self.machines, TURN_MS * (self.machines as u64 + 5));
+        let machines = self.machines;
+        let limit_ms = TURN_MS * (self.machines as u64 + 5);
         let have_it = |n: &VirtualNetwork| (1..=machines).all(|machine| n.has_installed(machine, version));
         let done = self.run(limit_ms, at_once, have_it);
         assert!(done, "only {:?} have {version}: {:#?}", self.installed(version), self.network.events(0));

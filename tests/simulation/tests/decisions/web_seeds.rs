@@ -131,7 +131,8 @@ fn a_new_root_reaches_a_machine_that_has_only_a_web_seed() {
     let started = UtcTime::from_unix(1_800_000_000);
     // After 400 days, the root that the machine knows has expired.
     for days in [0, 400] {
-        let (mut repository, later) = (TestRepository::new(started), started.plus_days(days));
+        let mut repository = TestRepository::new(started);
+        let later = started.plus_days(days);
         let mut node = IsolatedPeer::new(&repository, later);
         node.run(10, serve(&repository));
         assert_eq!(node.engine.root_version(), 1);

@@ -36,7 +36,8 @@ impl RoleState {
         }
         let has = |name: &str, value: &str| headers.get(name).is_some_and(|found| found == value);
         let has_session = has("x-aws-ec2-metadata-token", "session");
-        let (key, expires) = (format!("key-{}", self.issued + 1), UtcTime::from_unix(self.expires));
+        let key = format!("key-{}", self.issued + 1);
+        let expires = UtcTime::from_unix(self.expires);
         let json = format!(
             r#"{{"Code": "Success", "AccessKeyId": "{key}", "SecretAccessKey": "a\/b", "Token": "c+d=", "Expiration": "{expires}"}}"#
         );

@@ -46,11 +46,13 @@ impl SeaweedFs {
     /// # Panics
     /// If it does not start.
     pub fn start(weed: &Path, directory: &Path) -> Self {
-        let (config, data) = (directory.join("s3.json"), directory.join("data"));
+        let config = directory.join("s3.json");
+        let data = directory.join("data");
         write(&config, IDENTITIES);
         std::fs::create_dir_all(&data).expect("writable");
         let names = ["master", "volume", "filer", "s3"];
-        let (ip, ports) = (Ipv4Addr::from(IP), ports(8));
+        let ip = Ipv4Addr::from(IP);
+        let ports = ports(8);
         let mut command = Command::new(weed);
         // The store writes its logs there.
         command.env("TMPDIR", directory);
@@ -108,7 +110,8 @@ impl Drop for SeaweedFs {
 
 /// The lines before the body of a request or a response, and the length that they state.
 fn read_head(reader: &mut BufReader<&TcpStream>) -> io::Result<(Vec<u8>, Option<u64>)> {
-    let (mut head, mut length) = (Vec::new(), None);
+    let mut head = Vec::new();
+    let mut length = None;
     loop {
         let mut line = String::new();
         reader.read_line(&mut line)?;

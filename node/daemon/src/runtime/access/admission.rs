@@ -47,7 +47,9 @@ impl HttpBackend {
 
     /// Returns the encryption key of an artifact, if the member is entitled to the artifact's product.
     fn key_for(&self, policy: &AdmissionPolicy, member: &Member, request: &AdmissionRequest) -> Option<VouchedKey> {
-        let (view, peer, artifact) = (self.view()?, &request.peer, &request.artifact);
+        let view = self.view()?;
+        let peer = &request.peer;
+        let artifact = &request.artifact;
         let entitlement = policy.entitlement_of(peer, member);
         // A repository that is open to guests as a whole encrypts nothing.
         let needs_key = member.role != MemberRole::Guest || !policy.admits_guests;
@@ -57,7 +59,8 @@ impl HttpBackend {
 
     /// Registers a member at this seed. Returns the member's new grant, or `None` if no new grant is due.
     async fn register(&self, peer: &PeerId, address: IpAddr, member: Member) -> Result<Option<Signed>, Refusal> {
-        let (peer, is_new) = (peer.clone(), member.is_new);
+        let peer = peer.clone();
+        let is_new = member.is_new;
         let joining =
             self.event_loop.run(move |runtime| Box::pin(runtime.handle_join(peer, address.to_string(), member)));
         match joining.await {
@@ -72,7 +75,8 @@ impl HttpBackend {
 impl Runtime {
     async fn handle_join(&mut self, peer: PeerId, address: String, member: Member) -> Option<Signed> {
         let now = self.now();
-        let (mut due, mut others) = (None, Vec::new());
+        let mut due = None;
+        let mut others = Vec::new();
         for effect in trace::handle(&mut self.engine, Input::Joined { peer: peer.clone(), address, member }, now) {
             match effect {
                 // The machine has no session in which the grant could be sent.

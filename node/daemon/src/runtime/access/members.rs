@@ -40,7 +40,8 @@ pub(crate) fn admit_guests(
     keys: &KeyStore,
     now: UtcTime,
 ) -> Result<SignedChange<()>, ErrorBody> {
-    let products: BTreeSet<Product> = request.products.iter().filter(|_| request.admitted).cloned().collect();
+    let products: BTreeSet<Product> =
+        if request.admitted { request.products.iter().cloned().collect() } else { BTreeSet::new() };
     let is_known = |product: &Product| view.trusted.signers(&RoleName::releases(product)).is_some();
     if let Some(unknown) = products.iter().find(|product| !is_known(product)) {
         return Err(failure(format!("there is no product {unknown}")));
@@ -205,7 +206,8 @@ mod tests {
 
     #[test]
     fn a_ticket_for_more_products_than_fit_is_refused() {
-        let (key, repository) = (SigningKey::from_seed([1; 32]), Digest::of(b"repository"));
+        let key = SigningKey::from_seed([1; 32]);
+        let repository = Digest::of(b"repository");
         let signed = |count: u32| {
             let mut claims = TicketClaims::new("acme".parse().expect("a name"), 0);
             claims.products = (0..count).map(|number| format!("product-{number}").parse().expect("a name")).collect();

@@ -39,14 +39,15 @@ impl RunningNode {
 impl Runtime {
     async fn recover(&mut self, since: UtcTime) -> Result<RecoveryReport, ErrorBody> {
         let view = self.own_catalog()?.clone();
-        let (storage, data_dir) = (self.storage.clone(), self.config.data_dir.clone());
+        let storage = self.storage.clone();
+        let data_dir = self.config.data_dir.clone();
         let stolen = [self.engine.former_keys(), self.engine.members_keys()].concat();
         let (former_grants, had_bucket) = blocking(move || {
             storage.artifact_keys.replace_secret(view.downloads().map(|file| file.sha256)).map_err(failure)?;
             let had_bucket = failover::remove_key(&data_dir).map_err(failure)?;
             let me = identity::renew(&data_dir).map_err(failure)?.identity.peer_id();
-            let (grant, keys) =
-                (Grant::of_seed(wall_clock()), storage.members_keys.signing_keys(&stolen).map_err(failure)?);
+            let grant = Grant::of_seed(wall_clock());
+            let keys = storage.members_keys.signing_keys(&stolen).map_err(failure)?;
             let keys =
                 stolen.iter().rev().filter_map(|public| keys.iter().find(|key| key.public().is_same_key(public)));
             let grants = keys.map(|key| grant.sign(GrantSubject::Machine(&me), &storage.repository, key));

@@ -34,7 +34,8 @@ impl Runtime {
     /// Lists the tickets and tokens, those that still admit machines first.
     pub(crate) fn list_tickets(&self, offset: usize) -> Result<TicketsView, ErrorBody> {
         self.own_catalog()?;
-        let (engine, now) = (&self.engine, wall_clock());
+        let engine = &self.engine;
+        let now = wall_clock();
         let machines = count_by_ticket(engine.fleet().values().filter_map(|node| node.claims.as_ref()));
         let waiting = count_by_ticket(engine.waiting_machines().values().map(|machine| &machine.claims));
         let mut records: Vec<&TicketRecord> = engine.tickets().values().collect();
@@ -70,7 +71,9 @@ impl Runtime {
         let waiting = self.engine.waiting_machines();
         let of_ticket = waiting.iter().filter(|(_, machine)| request.ticket.as_ref() == Some(&machine.claims.ticket));
         let mut peers: Vec<PeerId> = of_ticket.map(|(peer, _)| peer.clone()).collect();
-        if let Some(name) = request.ticket.as_ref().filter(|_| peers.is_empty()) {
+        if let Some(name) = request.ticket.as_ref()
+            && peers.is_empty()
+        {
             return Err(ErrorBody::new(ErrorCode::NothingToDo, format!("no machine with the ticket {name} waits")));
         }
         for name in &request.machines {
@@ -129,7 +132,8 @@ impl CallHandler {
             let connected = peer_id == runtime.peer_id || runtime.engine.ready_peers().contains(&peer_id);
             let overrides = runtime.engine.overrides_of(&peer_id).cloned().unwrap_or_default();
             let name = runtime.engine.fleet().get(&peer_id).and_then(|node| node.status.name.clone());
-            let (labels, hold) = (overrides.labels, overrides.hold);
+            let labels = overrides.labels;
+            let hold = overrides.hold;
             Ok(ApiResponse::MachineChange(MachineChangeView { schema: Schema, peer_id, name, labels, hold, connected }))
         })
         .await

@@ -132,7 +132,10 @@ impl Runtime {
                 return Err(body.with_hint("`updraft key list` shows a role for each product"));
             }
             let is_whole = request.products.iter().any(|other| other.product == *product && other.channel.is_none());
-            products.entry(product.clone()).or_default().extend(channel.clone().filter(|_| !is_whole));
+            let channels = products.entry(product.clone()).or_default();
+            if !is_whole {
+                channels.extend(channel.clone());
+            }
         }
         if request.labels.len() > MAX_LABELS {
             return Err(ErrorBody::new(ErrorCode::Usage, format!("a machine has at most {MAX_LABELS} labels")));
@@ -195,7 +198,8 @@ impl Runtime {
     ) -> Option<Ticket> {
         let view = self.engine.catalog()?;
         if let Some(joined) = &self.storage.ticket {
-            let (root_version, root_sha256) = (view.trusted.root().version, view.trusted.root().signed_digest());
+            let root_version = view.trusted.root().version;
+            let root_sha256 = view.trusted.root().signed_digest();
             let min_timestamp_version = view.timestamp_version();
             return Some(Ticket { root_version, root_sha256, min_timestamp_version, ..joined.clone() });
         }

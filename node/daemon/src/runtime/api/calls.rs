@@ -284,7 +284,7 @@ impl Runtime {
         let found = version.as_ref().and_then(|version| {
             let is_any = |release: &&Arc<Release>| release.id.product == *product && release.id.version == *version;
             view.release(product, version, platform.unwrap_or_else(|| self.engine.platform()))
-                .or_else(|| view.releases.iter().find(is_any).filter(|_| platform.is_none()))
+                .or_else(|| if platform.is_none() { view.releases.iter().find(is_any) } else { None })
         });
         found.cloned().ok_or_else(|| {
             let wanted = version.map_or_else(|| product.to_string(), |version| format!("{product} {version}"));

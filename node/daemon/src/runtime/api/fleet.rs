@@ -80,7 +80,8 @@ impl Runtime {
 
     /// The fleet summary with the machines that match a request.
     pub(crate) fn search_fleet(&mut self, request: &FleetRequest) -> FleetView {
-        let (mut summary, now) = (self.fleet(), self.now());
+        let mut summary = self.fleet();
+        let now = self.now();
         if request.is_scoped() {
             summary.channels.retain(|row| request.may_see(&row.product, &row.channel));
             summary.paused.retain(|row| request.may_see(&row.product, &row.channel));

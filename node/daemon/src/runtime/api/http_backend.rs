@@ -135,12 +135,15 @@ impl HttpBackend {
 
     /// The newest stable release of every product for each platform.
     fn newest(&self, view: &CatalogView) -> Vec<UpdateOffer> {
-        let (channel, now, (id, labels)) = (Channel::stable(), wall_clock(), self.own_stage_keys());
+        let channel = Channel::stable();
+        let now = wall_clock();
+        let (id, labels) = self.own_stage_keys();
         let newest = view.products().into_iter().flat_map(|product| {
             let releases = view.releases_of(product).iter();
             let platforms: BTreeSet<_> = releases.map(|release| &release.id.platform).collect();
             let offers = platforms.into_iter().filter_map(|platform| {
-                let (channel, labels) = (&channel, &labels);
+                let channel = &channel;
+                let labels = &labels;
                 let caller = UpdateClient { product, channel, platform, version: None, id, labels, unusable: &[] };
                 let release = Engine::offer(view, &caller, now).ok()??;
                 (release.id.platform == *platform && self.is_complete(&release)).then(|| offer(&release))
@@ -161,7 +164,8 @@ impl HttpBackend {
             let is_known = view.has_product(product);
             return if is_known { UpdateResponse::UnknownChannel } else { UpdateResponse::UnknownProduct };
         };
-        let (builds, now) = (builds(&view, product, platforms), wall_clock());
+        let builds = builds(&view, product, platforms);
+        let now = wall_clock();
         let is_unusable = |release: &Release| {
             let is_staged = || policy.offer(&release.id.version).is_some_and(|offer| !policy.is_complete(offer, now));
             // This node fetches neither a release ahead of its own stage, nor an older one for a device that failed.
@@ -173,11 +177,14 @@ impl HttpBackend {
         };
         let (own_id, labels) = self.own_stage_keys();
         let (id, labels) = caller.as_ref().map_or((own_id, labels), |id| (Some(id.as_bytes()), Labels::new()));
-        let (mut offered, mut out_of_date) = (Vec::new(), None);
+        let mut offered = Vec::new();
+        let mut out_of_date = None;
         for platform in platforms {
             let own = builds.iter().filter_map(|build| view.release(product, &build.id.version, platform));
             let unusable: Vec<_> = own.filter(|own| is_unusable(own)).map(|own| own.id.version.clone()).collect();
-            let (version, labels, unusable) = (version.as_ref(), &labels, unusable.as_slice());
+            let version = version.as_ref();
+            let labels = &labels;
+            let unusable = unusable.as_slice();
             match Engine::offer(&view, &UpdateClient { product, channel, platform, version, id, labels, unusable }, now)
             {
                 Ok(release) => offered.extend(release),
@@ -229,7 +236,10 @@ impl HttpBackend {
         let path = format!("{directory}/{}", name.strip_suffix(MANIFEST_SUFFIX)?);
         let download = view.downloads().find(|download| download.path == path)?;
         let ManifestRef { sha256, length } = download.manifest;
-        let artifact = self.storage.store.get(&download.sha256).filter(|_| sha256.to_string() == hash)?;
+        let artifact = self.storage.store.get(&download.sha256)?;
+        if sha256.to_string() != hash {
+            return None;
+        }
         let file = open(&artifact.path().with_file_name("manifest"))?;
         Some(TargetFile { file, length, sha256, modified: None, last_modified: None, key: None })
     }
@@ -323,7 +333,8 @@ impl ServedRepository for HttpBackend {
             return Some(TargetFile { key, ..stored });
         }
         let path = Some(self.targets.join(sha256.to_string())).filter(|path| path.is_file())?;
-        let (file, length) = (open(&path)?, target.length);
+        let file = open(&path)?;
+        let length = target.length;
         Some(TargetFile { file, length, sha256, modified: None, last_modified: None, key: None })
     }
 
@@ -367,7 +378,9 @@ impl ServedRepository for HttpBackend {
             if !record.ended.is_empty() && needs_refresh(&record, now) {
                 self.record_device(DeviceInput::Polled(device.clone())).await;
             }
-            let (product, version, channel) = (device.product.clone(), record.runs.clone(), device.channel.clone());
+            let product = device.product.clone();
+            let version = record.runs.clone();
+            let channel = device.channel.clone();
             let platforms = vec![self.platform.clone()];
             self.find_update(&UpdateQuery::Newer { product, version, channel, platforms, caller: None }, &record)
         })
@@ -379,7 +392,8 @@ impl ServedRepository for HttpBackend {
             let Some(view) = self.view() else { return false };
             // Otherwise one token could fill the table of devices.
             let has_channel = view.channels.contains_key(&(device.product.clone(), device.channel.clone()));
-            let mut releases = view.releases_of(&device.product).iter().filter(|_| has_channel);
+            let releases = if has_channel { view.releases_of(&device.product) } else { &[] };
+            let mut releases = releases.iter();
             let record = lock(&self.snapshot).devices.get(&device).cloned().unwrap_or_default();
             let found = releases.find(|one| {
                 let version = &one.id.version;
@@ -387,7 +401,8 @@ impl ServedRepository for HttpBackend {
             });
             // The install has ended already, or its release was retired meanwhile.
             let Some(release) = found else { return true };
-            let (version, artifact) = (release.id.version.clone(), release.artifact);
+            let version = release.id.version.clone();
+            let artifact = release.artifact;
             self.record_device(DeviceInput::Reported(DeviceReport { device, version, artifact, outcome, text })).await
         })
     }

@@ -108,7 +108,8 @@ impl Runtime {
     fn begin_request(&mut self, product: &Product, channel: Option<&Channel>, is_rollback: bool) -> PendingInstall {
         self.request_count += 1;
         let found = self.engine.subscriptions().iter().find(|one| one.spec.installs(product, channel));
-        let left = found.and_then(|found| found.on_probation().filter(|_| is_rollback).or(found.installed.as_ref()));
+        let on_probation = if is_rollback { found.and_then(|found| found.on_probation()) } else { None };
+        let left = on_probation.or_else(|| found?.installed.as_ref());
         let from = left.map(|left| left.version.to_string());
         PendingInstall { product: product.clone(), from, number: self.request_count, is_rollback }
     }
@@ -222,7 +223,9 @@ impl Runtime {
             RequestResult::Failed(text) => (ErrorCode::Error, text.clone()),
             RequestResult::Installed | RequestResult::RolledBack(_) => {
                 let directory = subscription.spec.directory.as_ref().map(Into::into).unwrap_or_default();
-                let (product, from, to) = (product.clone(), from.map(str::to_owned), installed.unwrap_or_default());
+                let product = product.clone();
+                let from = from.map(str::to_owned);
+                let to = installed.unwrap_or_default();
                 return Ok(ApiResponse::Install(InstallView { schema: Schema, product, directory, from, to }));
             }
         };

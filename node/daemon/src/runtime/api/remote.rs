@@ -53,7 +53,8 @@ fn authorize(claims: &TicketClaims, mut request: ApiRequest) -> Result<ApiReques
         | ApiRequest::History { .. }
         | ApiRequest::Channels { .. } => {}
         ApiRequest::Fleet(query) => {
-            (query.limit, query.scope) = (query.limit.min(MAX_REMOTE_NODES), Some(Box::new(claims.clone())));
+            query.limit = query.limit.min(MAX_REMOTE_NODES);
+            query.scope = Some(Box::new(claims.clone()));
         }
         ApiRequest::ChangeChannel(request) => {
             let is_promotion = |settings: &ChannelSettings| {
@@ -171,7 +172,8 @@ impl RunningNode {
         if request.encode().len() as u64 > MAX_META_REQUEST_BYTES {
             return Err(ErrorBody::new(ErrorCode::Usage, "the request is too long to be sent to the seed"));
         }
-        let (since, (caller, response)) = (Instant::now(), oneshot::channel());
+        let since = Instant::now();
+        let (caller, response) = oneshot::channel();
         loop {
             self.event_loop.input(Input::Operator(OperatorCommand::DialSeed)).await?;
             match self.event_loop.query(move |runtime| runtime.poll_seed(since.elapsed())).await? {

@@ -105,8 +105,8 @@ fn program_fault_text(fault: &ProgramFault, installed: &Version) -> String {
 
 /// Returns a sentence that explains why a subscription is in its current state, if there is an explanation.
 pub(crate) fn reason(engine: &Engine, subscription: &Subscription) -> Option<String> {
-    if let Some(fault) =
-        subscription.health_fault().filter(|_| subscription.displayed_state() == InstallState::Unhealthy)
+    if let Some(fault) = subscription.health_fault()
+        && subscription.displayed_state() == InstallState::Unhealthy
     {
         return Some(fault.reason.clone());
     }
@@ -114,7 +114,7 @@ pub(crate) fn reason(engine: &Engine, subscription: &Subscription) -> Option<Str
         return Some(program_fault_text(fault, &installed.version));
     }
     let waits = matches!(subscription.state(), InstallState::Idle | InstallState::Committed);
-    if let Some(problem) = network_problem(engine).filter(|_| waits) {
+    if waits && let Some(problem) = network_problem(engine) {
         return Some(problem);
     }
     if let Some(release) = subscription.wanted()
@@ -130,7 +130,8 @@ pub(crate) fn reason(engine: &Engine, subscription: &Subscription) -> Option<Str
     {
         return Some(format!("{}{gate}", plan.subject()));
     }
-    let installed = subscription.installed.as_ref().filter(|_| subscription.state() == InstallState::Committed);
+    let installed =
+        if subscription.state() == InstallState::Committed { subscription.installed.as_ref() } else { None };
     let how = installed.and_then(|installed| engine.describe_fetch(&installed.artifact));
     let how = how.map(|how| format!("; {how}")).unwrap_or_default();
     Some(format!("{}{how}", subscription.reason)).filter(|reason| !reason.is_empty())
@@ -158,7 +159,7 @@ pub(crate) fn subscription(engine: &Engine, subscription: &Subscription, explain
         state: subscription.displayed_state(),
         reason: reason(engine, subscription),
         progress: transfer,
-        gates: plan.filter(|_| explain).map(|plan| plan.gates.iter().map(gate).collect()),
+        gates: if explain { plan.map(|plan| plan.gates.iter().map(gate).collect()) } else { None },
     }
 }
 
@@ -176,7 +177,8 @@ pub fn repository(engine: &Engine, now: Now) -> RepositoryView {
         Some(HeadView { timestamp_version: timestamp.version, signed_at, expires_at: timestamp.expires, fresh, age_ms })
     });
     let equivocations = view.map(|view| view.contradictions.iter().map(equivocation).collect()).unwrap_or_default();
-    let (root_version, admits_guests) = (engine.root_version(), engine.admits_guests());
+    let root_version = engine.root_version();
+    let admits_guests = engine.admits_guests();
     let fingerprint = fingerprint.unwrap_or_default();
     RepositoryView { id, fingerprint, root_version, admits_guests, head, equivocations }
 }

@@ -163,7 +163,8 @@ impl SeedBackup {
         signed: &SignedSet,
         archive: Option<&BackupArchive>,
     ) -> Result<Self, FailoverError> {
-        let (mut rows, mut gone) = (read_rows(storage)?, HashSet::new());
+        let mut rows = read_rows(storage)?;
+        let mut gone = HashSet::new();
         if let Some(archive) = archive {
             gone.clone_from(&archive.hashes);
             rows.retain(|row| {
@@ -174,11 +175,13 @@ impl SeedBackup {
         }
         let root = |version: u64| storage.read_metadata(&format!("{version}.root.json"));
         let roots = (1..).map_while(root).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-        let (files, roots) = (read_files(data_dir)?, roots.collect());
-        let (signed, archive) = (signed.clone(), archive.map(|archive| archive.path.clone()));
+        let files = read_files(data_dir)?;
+        let roots = roots.collect();
+        let signed = signed.clone();
+        let archive = archive.map(|archive| archive.path.clone());
         let BackupStamp { run, position, is_unconfirmed, .. } = stamp;
-        let (repository, holder) =
-            (storage.repository, LeaderInfo { id: run, name: name.to_owned(), at: wall_clock() });
+        let repository = storage.repository;
+        let holder = LeaderInfo { id: run, name: name.to_owned(), at: wall_clock() };
         Ok(Self { repository, holder, position, is_unconfirmed, files, roots, signed, archive, gone, rows })
     }
 

@@ -145,11 +145,13 @@ async fn acquire(
         (None, None) => return Err(OpenError::NoRepository(config.data_dir.clone()).into()),
     };
     let bucket = Arc::new(Bucket::open(&address, &config.data_dir)?);
-    let (opened, location) = (storage.clone(), address.clone());
+    let opened = storage.clone();
+    let location = address.clone();
     let directory = blocking(move || opened.map(|storage| directory_state(&storage, &location)).transpose()).await?;
     let election = LeaderElection::new(getrandom::u64().map_err(no_randomness)?, policy, directory);
-    let (config, clock, repository) =
-        (config.clone(), LeaseClock::start(), storage.as_ref().map(|storage| storage.repository));
+    let config = config.clone();
+    let clock = LeaseClock::start();
+    let repository = storage.as_ref().map(|storage| storage.repository);
     let mut candidate =
         SeedCandidate { config, policy, address, bucket, storage, repository, election, clock, archive: None };
     if candidate.is_standby() {
@@ -219,7 +221,8 @@ impl SeedCandidate {
             ElectionStep::ReadAt(at_ms) => sleep(self.clock.until(at_ms)).await,
             ElectionStep::Claim(claim) => return self.claim(claim, is_first, stop).await,
             ElectionStep::Yield((backup, _)) => {
-                let (leader, address) = (backup.holder.clone(), self.address.clone());
+                let leader = backup.holder.clone();
+                let address = self.address.clone();
                 let other = OtherLeader { leader, address, repository: backup.repository };
                 return Err(FailoverError::NotLeader(Box::new(other)));
             }
@@ -242,13 +245,16 @@ impl SeedCandidate {
                 self.address, backup.repository
             )));
         }
-        let path = backup.archive.as_ref().filter(|_| self.policy != TakeoverPolicy::Never);
+        let path = if self.policy == TakeoverPolicy::Never { None } else { backup.archive.as_ref() };
         self.archive.take_if(|(read, _)| Some(&*read) != path);
-        if let Some(path) = path.filter(|_| self.archive.is_none()) {
+        if let Some(path) = path
+            && self.archive.is_none()
+        {
             let archive = self.bucket.read(path, MAX_BACKUP_BYTES).await?;
             self.archive = archive.map(|archive| (path.clone(), Arc::new(archive.bytes)));
         }
-        let (stamp, archive) = (backup.stamp(), self.archive.as_ref().map(|(_, bytes)| bytes.clone()));
+        let stamp = backup.stamp();
+        let archive = self.archive.as_ref().map(|(_, bytes)| bytes.clone());
         Ok(Some(StoredBackup { etag: found.etag, stamp, contents: (Arc::new(backup), archive) }))
     }
 
@@ -260,8 +266,11 @@ impl SeedCandidate {
         stop: &CancellationToken,
     ) -> Result<Option<LeaderLease>, FailoverError> {
         let LeaseClaim { update, directory, stamp, expected } = claim;
-        let (config, address, saved) = (self.config.clone(), self.address.clone(), directory.clone());
-        let (storage, is_start) = (self.storage.take(), self.policy == TakeoverPolicy::Never);
+        let config = self.config.clone();
+        let address = self.address.clone();
+        let saved = directory.clone();
+        let storage = self.storage.take();
+        let is_start = self.policy == TakeoverPolicy::Never;
         let (writer, signed, predecessor) = blocking(move || {
             let key = BackupKey::open(&config.data_dir, is_first)?;
             let storage = update_directory(&config, storage, &update, &key)?;
@@ -273,11 +282,13 @@ impl SeedCandidate {
         })
         .await?;
         self.election.on_directory_saved(directory);
-        let (sent, bytes) = (self.clock.now(), writer.backup(stamp, &signed).await?);
+        let sent = self.clock.now();
+        let bytes = writer.backup(stamp, &signed).await?;
         let Some(etag) = self.bucket.replace(BACKUP_PATH, &bytes, expected.as_deref()).await? else { return Ok(None) };
         let state =
             BucketLease::new(stamp, signed, etag, heartbeat_interval_ms(takeover_timeout_ms(&self.config)), sent);
-        let (address, bucket) = (self.address.clone(), self.bucket.clone());
+        let address = self.address.clone();
+        let bucket = self.bucket.clone();
         let lease = LeaderLease::new(state, self.clock, writer, address, bucket, predecessor, stop.clone());
         lease.save_position().await;
         Ok(Some(lease))

@@ -63,8 +63,8 @@ impl<'a> BucketUpload<'a> {
 
     /// Removes from the bucket the files that no metadata has listed for `RETENTION_S` seconds.
     pub(super) async fn prune(&self) -> io::Result<()> {
-        let (mut unlisted, state) =
-            (std::mem::take(&mut *lock(&self.unlisted)), self.lease.writer.storage.state.clone());
+        let mut unlisted = std::mem::take(&mut *lock(&self.unlisted));
+        let state = self.lease.writer.storage.state.clone();
         let reading = state.clone();
         let known = blocking(move || reading.fact::<BTreeMap<String, UtcTime>>(UNLISTED_KEY)).await;
         let known = known.map_err(io::Error::other)?.unwrap_or_default();
@@ -109,7 +109,9 @@ impl<'a> BucketUpload<'a> {
 
 impl MirrorSource for BucketUpload<'_> {
     fn open<'a>(&'a self, path: &'a str) -> BoxFuture<'a, io::Result<Option<ByteStream>>> {
-        let (storage, signed, path) = (self.lease.writer.storage.clone(), Arc::clone(self.signed), path.to_owned());
+        let storage = self.lease.writer.storage.clone();
+        let signed = Arc::clone(self.signed);
+        let path = path.to_owned();
         Box::pin(blocking(move || open_file(&storage, &signed, &path)))
     }
 }
@@ -133,7 +135,7 @@ fn open_file(storage: &NodeStorage, signed: &SignedSet, path: &str) -> io::Resul
     }
     let Some(artifact) = storage.store.get(&sha256).filter(|artifact| artifact.is_complete()) else { return Ok(None) };
     artifact.check(&(0..artifact.manifest().length())).map_err(io::Error::other)?;
-    let key = storage.artifact_keys.get(&sha256).filter(|_| path.starts_with("sealed/"));
+    let key = if path.starts_with("sealed/") { storage.artifact_keys.get(&sha256) } else { None };
     if key.is_none() && path.starts_with("sealed/") {
         return Ok(None);
     }
@@ -141,7 +143,8 @@ fn open_file(storage: &NodeStorage, signed: &SignedSet, path: &str) -> io::Resul
 }
 
 fn read(file: File, key: Option<ArtifactKey>) -> ByteStream {
-    let (file, mut offset) = (tokio::fs::File::from_std(file), 0);
+    let file = tokio::fs::File::from_std(file);
+    let mut offset = 0;
     let parts = ReaderStream::with_capacity(file, CHUNK_BYTES).map_ok(move |part| {
         let Some(key) = &key else { return part };
         let mut part = part.to_vec();

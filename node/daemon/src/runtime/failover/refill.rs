@@ -26,7 +26,8 @@ impl LeaderLease {
     pub(super) async fn refill(&self, event_loop: &EventLoop) {
         let Ok(Some(view)) = event_loop.query(|runtime| runtime.engine.catalog().cloned()).await else { return };
         let is_encrypted = !view.trusted.admits_guests();
-        let (store, mut backoff) = (&self.writer.storage.store, RETRY_INTERVAL);
+        let store = &self.writer.storage.store;
+        let mut backoff = RETRY_INTERVAL;
         loop {
             let mut is_complete = true;
             for download in view.downloads() {
@@ -62,9 +63,11 @@ impl LeaderLease {
         let Some(object) = object else { return Ok(None) };
         let manifest = Manifest::decode(&object.bytes, &download.manifest.sha256).map_err(|error| failed(&error))?;
         let storage = &self.writer.storage;
-        let key = storage.artifact_keys.get(&download.sha256).filter(|_| is_encrypted);
-        let (path, store) = (bucket_path(path_of(download)), storage.store.clone());
-        let (mut file, mut hasher) = (store.temp_file().map_err(|error| failed(&error))?, Hasher::new());
+        let key = if is_encrypted { storage.artifact_keys.get(&download.sha256) } else { None };
+        let path = bucket_path(path_of(download));
+        let store = storage.store.clone();
+        let mut file = store.temp_file().map_err(|error| failed(&error))?;
+        let mut hasher = Hasher::new();
         let mut offset = 0;
         while offset < download.length {
             let end = download.length.min(offset + PART_BYTES);
@@ -82,7 +85,8 @@ impl LeaderLease {
         if hasher.finish() != download.sha256 {
             return Err(FailoverError::Failed("the bucket has something else under this name".to_owned()));
         }
-        let (kept, importing) = (manifest.clone(), blocking(move || store.import(file, &manifest).map(drop)));
+        let kept = manifest.clone();
+        let importing = blocking(move || store.import(file, &manifest).map(drop));
         importing.await.map_err(|error| failed(&error))?;
         Ok(Some(kept))
     }

@@ -45,7 +45,8 @@ fn heartbeat_path(name: &str) -> String {
 
 /// Serves the local API of a standby, and writes its heartbeats, until `stop`. The control socket is gone afterwards.
 pub async fn serve_standby(config: &NodeConfig, other: &OtherLeader, stop: &CancellationToken) {
-    let (clock, (calls, mut called)) = (LeaseClock::start(), mpsc::channel::<ApiCall>(1));
+    let clock = LeaseClock::start();
+    let (calls, mut called) = mpsc::channel::<ApiCall>(1);
     let mut monitor = HeartbeatMonitor::default();
     monitor.on_poll(vec![SeedHeartbeat { name: other.leader.name.clone(), at: other.leader.at }], clock.now());
     let view = Mutex::new(FailoverView {
@@ -95,7 +96,8 @@ pub async fn serve_standby(config: &NodeConfig, other: &OtherLeader, stop: &Canc
 async fn exchange_heartbeats(config: &NodeConfig, bucket: &Bucket) -> io::Result<SeedHeartbeat> {
     let found = bucket.read(BACKUP_PATH, MAX_BACKUP_BYTES).await?;
     let found = found.ok_or_else(|| io::Error::other("the bucket has no backup of a leader"))?;
-    let (data_dir, own) = (config.data_dir.clone(), SeedHeartbeat { name: seed_name(config), at: wall_clock() });
+    let data_dir = config.data_dir.clone();
+    let own = SeedHeartbeat { name: seed_name(config), at: wall_clock() };
     let path = heartbeat_path(&own.name);
     let opening = blocking(move || {
         let key = BackupKey::open(&data_dir, false)?;
@@ -113,7 +115,8 @@ impl LeaderLease {
             LeaseStatus::Unreachable(reason) | LeaseStatus::Refused(reason) => Some(reason),
             _ => self.last_error(),
         };
-        let (backup_at, others) = (lock(&self.state).written_at(), lock(&self.standbys).seeds().to_vec());
+        let backup_at = lock(&self.state).written_at();
+        let others = lock(&self.standbys).seeds().to_vec();
         FailoverView { role: FailoverRole::Leader, bucket: self.address.to_string(), bucket_error, backup_at, others }
     }
 
@@ -152,7 +155,8 @@ impl LeaderLease {
     }
 
     async fn read_heartbeats(&self) -> io::Result<Vec<SeedHeartbeat>> {
-        let (files, mut found) = (self.bucket.list(HEARTBEATS_DIR).await?, Vec::new());
+        let files = self.bucket.list(HEARTBEATS_DIR).await?;
+        let mut found = Vec::new();
         for (path, _) in files.iter().filter(|(_, bytes)| *bytes <= MAX_HEARTBEAT_BYTES).take(MAX_STANDBYS) {
             let file = self.bucket.read(path, MAX_HEARTBEAT_BYTES).await?;
             found.extend(file.and_then(|file| self.writer.key.decrypt::<SeedHeartbeat>(&file.bytes).ok()));

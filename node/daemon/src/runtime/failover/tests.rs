@@ -257,7 +257,8 @@ async fn what_the_bucket_has_counts_though_this_disk_refuses_it() {
 async fn an_archive_and_the_backup_after_it_have_every_machine_together() {
     let pair = SeedPair::new().await;
     let one = pair.start("one").await;
-    let (state, lease) = (&one.event_loop.storage.state, one.event_loop.lease.clone().expect("it has a bucket"));
+    let state = &one.event_loop.storage.state;
+    let lease = one.event_loop.lease.clone().expect("it has a bucket");
     let peer = |number: u8| PeerId::from_bytes(&[number; 8]).expect("in bounds");
     for number in 1..=4 {
         lease.write_archive().await.expect("written");

@@ -21,7 +21,8 @@ type AssignedInstall = (SubscriptionConfig, Recovered);
 /// product.
 fn resolve(config: &NodeConfig, db: &StateDb, product: &Product, channel: &Channel) -> Result<AssignedInstall, String> {
     let subscription = config.assigned_subscription(product, channel)?;
-    let (directory, activation) = (subscription.directory.clone().unwrap_or_default(), subscription.settings.clone());
+    let directory = subscription.directory.clone().unwrap_or_default();
+    let activation = subscription.settings.clone();
     let recovered =
         KnownDirectories::of(db).and_then(|directories| recover(db, &directories, &directory, product, activation));
     let recovered = recovered.map_err(|error| error.to_string())??;
@@ -56,7 +57,8 @@ pub(crate) fn load_assigned(
 impl Runtime {
     /// Subscribes this machine to a product that the seed has assigned to it, on `channel`.
     pub(crate) fn follow(&self, product: Product, channel: Channel) {
-        let (config, assigned) = (self.config.clone(), product.clone());
+        let config = self.config.clone();
+        let assigned = product.clone();
         let read = move |storage: &NodeStorage| -> Result<AssignedInstall, String> {
             let found = resolve(&config, &storage.state, &assigned, &channel)?;
             let saved =
@@ -82,14 +84,20 @@ impl Runtime {
     /// counts, so that somebody's copy of a directory is never removed.
     pub(crate) fn find_forgotten_products(&self) {
         let takes_products = self.config.assigned.is_some() && self.config.role != NodeRole::Seed;
-        let Some(view) = self.engine.catalog().filter(|_| takes_products).cloned() else { return };
+        if !takes_products {
+            return;
+        }
+        let Some(view) = self.engine.catalog().cloned() else { return };
         let config = self.config.clone();
         let read = move |storage: &NodeStorage| -> Vec<(Product, Channel)> {
             let Ok(known) = storage.state.install_directories() else { return Vec::new() };
             let find = |product: &Product| {
                 let directory = config.assigned_subscription(product, &Channel::stable()).ok()?.directory?;
                 let is_known = known.iter().any(|(other, installed)| *other == directory || installed == product);
-                let tree = InstallDir::new(&directory).current().filter(|_| !is_known)?;
+                if is_known {
+                    return None;
+                }
+                let tree = InstallDir::new(&directory).current()?;
                 let mut builds =
                     view.releases_of(product).iter().filter(|build| build.id.platform.runs_on(&config.platform));
                 let release = builds.find(|build| release_dir(build) == tree)?;
@@ -111,7 +119,8 @@ impl Runtime {
     /// Returns a `status` entry for each assigned product that this machine refuses to install or cannot uninstall.
     pub(crate) fn failed_assignments(&self) -> impl Iterator<Item = SubscriptionView> {
         self.engine.assignment_errors().map(move |(product, channel, reason)| {
-            let (product, channel) = (product.clone(), channel.clone());
+            let product = product.clone();
+            let channel = channel.clone();
             let spec = SubscriptionSpec { product, channel, directory: None, builds: Builds::Own };
             faulty_view(&spec, reason.to_owned(), &self.config)
         })

@@ -111,7 +111,10 @@ impl InstallWorkers {
         replaced: &CancellationToken,
     ) -> Self {
         let install_dirs = subscriptions.iter().filter_map(install_dir).collect();
-        let (storage, done, stop, replaced) = (storage.clone(), done.clone(), stop.clone(), replaced.clone());
+        let storage = storage.clone();
+        let done = done.clone();
+        let stop = stop.clone();
+        let replaced = replaced.clone();
         let unpacking = Arc::new(Semaphore::new(MAX_UNPACKING));
         Self { storage, done, keep_releases, install_dirs, stop, replaced, unpacking, workers: BTreeMap::new() }
     }
@@ -378,8 +381,10 @@ impl InstallWorker {
     }
 
     fn log_program_fault(&self, fault: Option<&ProgramFault>) {
-        let (before, directory) = (self.program_fault.replace(fault.cloned()), &self.directory);
-        match fault.filter(|_| before.as_ref() != fault) {
+        let before = self.program_fault.replace(fault.cloned());
+        let directory = &self.directory;
+        let new_fault = if before.as_ref() == fault { None } else { fault };
+        match new_fault {
             Some(ProgramFault::Ended) => tracing::warn!(%directory, "the program that `activate` started has ended"),
             Some(ProgramFault::Outdated { tree, pid }) => {
                 tracing::warn!(%directory, pid, "a process still runs {tree} and may be what answers the health check");

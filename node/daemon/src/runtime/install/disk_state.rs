@@ -19,7 +19,8 @@ const REBOOT_KEY_PREFIX: &str = "reboot:";
 
 /// Reads the state of the install directory `root`.
 pub(crate) fn read(state: &StateDb, root: &Path, settings: &ActivationSettings) -> DiskState {
-    let (directory, activation) = (InstallDir::new(root), settings.activation.as_ref());
+    let directory = InstallDir::new(root);
+    let activation = settings.activation.as_ref();
     let current = directory.current();
     let failure = LaunchRecord::read(&root.join(RECORD_NAME)).failure;
     DiskState {

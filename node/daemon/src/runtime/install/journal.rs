@@ -16,7 +16,8 @@ pub(crate) type PersistResult = Result<(), String>;
 
 /// Sets or lifts a hold in the state database.
 pub(crate) fn write_hold(storage: &NodeStorage, hold: &HoldChange) -> Result<(), StateError> {
-    let (state, version) = (&storage.state, hold.version.as_ref());
+    let state = &storage.state;
+    let version = hold.version.as_ref();
     match &hold.reason {
         Some(reason) => state.put_hold(&hold.product, version, reason),
         None => state.lift_hold(&hold.product, version),
@@ -51,7 +52,8 @@ pub(crate) fn recover(
 
 /// Returns the releases that once passed probation in `directory` and are still on disk.
 pub(crate) fn kept_releases(state: &StateDb, directory: &Path) -> Result<Vec<InstalledRelease>, StateError> {
-    let (mut kept, on_disk) = (state.releases(directory)?.kept, InstallDir::new(directory));
+    let mut kept = state.releases(directory)?.kept;
+    let on_disk = InstallDir::new(directory);
     kept.retain(|release| on_disk.has_release(&release.release_dir));
     Ok(kept)
 }

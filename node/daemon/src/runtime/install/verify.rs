@@ -28,7 +28,9 @@ impl CallHandler {
         let mut installs = Vec::new();
         for PendingVerify { directory, version, found } in beginning.await?? {
             let found = found.await.map_err(|_| NodeStopping)?;
-            let (damage, changed, foreign) = (found.damage.map(|damage| damage.text), found.changed, found.foreign);
+            let damage = found.damage.map(|damage| damage.text);
+            let changed = found.changed;
+            let foreign = found.foreign;
             installs.push(VerifyRow { directory: directory.into(), version, damage, changed, foreign });
         }
         Ok(ApiResponse::Verify(VerifyView { schema: Schema, product, installs }))

@@ -79,7 +79,10 @@ impl Runtime {
     /// Warns a seed's operator of metadata that expires soon.
     pub(crate) fn warn_of_expiry(&mut self) {
         let uptime = self.started.elapsed();
-        let Some(view) = self.engine.catalog().filter(|_| self.config.role == NodeRole::Seed) else { return };
+        if self.config.role != NodeRole::Seed {
+            return;
+        }
+        let Some(view) = self.engine.catalog() else { return };
         if uptime < self.expiry.0 {
             return;
         }

@@ -99,13 +99,16 @@ impl Runtime {
     }
 
     fn node_metrics(&self, metrics: &mut MetricsBuilder) {
-        let (engine, events) = (&self.engine, &self.events);
+        let engine = &self.engine;
+        let events = &self.events;
         metrics.gauges("build", "The node's version; always 1", by_label("version", &[(env!("CARGO_PKG_VERSION"), 1)]));
         metrics.gauge("uptime_seconds", "Time since the node started", self.now().mono_ms / 1_000);
         metrics.gauge("connected_peers", "Peers with a session", engine.connected_peers());
         metrics.gauge("banned_peers", "Peers that are banned because they sent false data", engine.bans().count());
         let introductions = engine.hole_punches();
-        let (connected, failed, unanswered) = (introductions.connected, introductions.failed, introductions.unanswered);
+        let connected = introductions.connected;
+        let failed = introductions.failed;
+        let unanswered = introductions.unanswered;
         let introductions =
             by_label("outcome", &[("connected", connected), ("failed", failed), ("unanswered", unanswered)]);
         metrics.counters("introductions", "Introductions to peers that cannot be dialled", introductions);
@@ -124,7 +127,9 @@ impl Runtime {
     fn transfer_metrics(&self, metrics: &mut MetricsBuilder) {
         let http = self.http_backend.throttle();
         let totals = traffic::totals(&self.engine, &self.counters, http);
-        let (seeds, peers, web_seeds) = (totals.bytes_from_seed, totals.bytes_from_peers, totals.bytes_from_web_seeds);
+        let seeds = totals.bytes_from_seed;
+        let peers = totals.bytes_from_peers;
+        let web_seeds = totals.bytes_from_web_seeds;
         let received = [("seeds", seeds), ("peers", peers), ("web_seeds", web_seeds)];
         metrics.counters("received_bytes", "Verified bytes received, by who sent them", by_label("source", &received));
         metrics.counter("sent_bytes", "Block bytes sent to peers", totals.bytes_out);
@@ -132,7 +137,8 @@ impl Runtime {
         let repeat = totals.bytes_out.saturating_sub(totals.bytes_out_first);
         let copies = by_label("copy", &[("first", totals.bytes_out_first), ("repeat", repeat)]);
         metrics.counters("sent_copies_bytes", "Block bytes sent for the first time, and again", copies);
-        let (duplicate, rejected) = (totals.bytes_duplicate, totals.bytes_rejected);
+        let duplicate = totals.bytes_duplicate;
+        let rejected = totals.bytes_rejected;
         let wasted = [("duplicate", duplicate), ("rejected", rejected), ("unsolicited", totals.bytes_unsolicited)];
         metrics.counters("wasted_bytes", "Block bytes received that were of no use", by_label("reason", &wasted));
         metrics.gauge("reused_bytes", "Bytes of new releases that were on disk already", totals.bytes_reused);
@@ -201,7 +207,10 @@ impl Runtime {
         for release in &view.releases {
             let is_current = view.offers(release);
             let patches = view.patches.iter().filter(|patch| patch.to == release.artifact).map(|patch| &patch.sha256);
-            let files = patches.chain([&release.artifact]).filter(|_| is_current);
+            if !is_current {
+                continue;
+            }
+            let files = patches.chain([&release.artifact]);
             let traffic = files.filter_map(|file| Some(self.engine.fetch().view(file)?.counts));
             let Some(traffic) = traffic.reduce(ByteCounts::plus) else { continue };
             let key = (release.id.product.to_string(), release.id.version.to_string());
@@ -257,7 +266,9 @@ impl Runtime {
     }
 
     fn metadata_metrics(&self, metrics: &mut MetricsBuilder) {
-        let (engine, events, now) = (&self.engine, &self.events, self.now());
+        let engine = &self.engine;
+        let events = &self.events;
+        let now = self.now();
         let catalog = engine.catalog();
         if let Some(timestamp) = catalog.and_then(|view| view.trusted.timestamp()) {
             let expires_s = timestamp.expires.seconds_since(now.wall);

@@ -25,7 +25,8 @@ pub(crate) fn handle(engine: &mut Engine, input: Input, now: Now) -> Vec<Effect>
         return engine.handle(input, now);
     }
     let (subject, is_bulk) = subject_of_input(engine, &input);
-    let (_span, has_product) = (subject.span().entered(), matches!(subject, LogSubject::Product(_)));
+    let _span = subject.span().entered();
+    let has_product = matches!(subject, LogSubject::Product(_));
     // Timers fire many times a second, so only their effects are logged.
     if !matches!(input, Input::Tick | Input::SentOverHttp(0)) {
         log("input", &input, is_bulk);
@@ -146,7 +147,8 @@ mod tests {
     #[test]
     fn commands_and_their_output_are_not_logged() {
         let command = || vec!["curl".to_owned(), "--user".to_owned(), "s3cret".to_owned()];
-        let (transaction, output) = ("t1".to_owned(), "s3cret".to_owned());
+        let transaction = "t1".to_owned();
+        let output = "s3cret".to_owned();
         let values: [&dyn Debug; 7] = [
             &PreInstallHook { command: command(), timeout_ms: 1, max_defer_s: 1 },
             &(1, StartMethod::Command(command())),

@@ -127,7 +127,8 @@ mod tests {
         let repository = TestRepository::new(wall_clock());
         for (role, command) in [(RoleName::root(), "updraft root"), (RoleName::targets(), "updraft targets")] {
             let change = TrustChange { renew: [role].into(), ..TrustChange::default() };
-            let (trusted, roots) = (&repository.signed.trusted, vec![repository.root.clone()]);
+            let trusted = &repository.signed.trusted;
+            let roots = vec![repository.root.clone()];
             let ceremony = ceremony::draft(trusted, roots, &change, wall_clock()).expect("drafted");
             assert_eq!(command_for(&ceremony), command);
         }

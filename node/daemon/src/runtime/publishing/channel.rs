@@ -39,7 +39,8 @@ fn row(
 ) -> ChannelRow {
     let rollout_percent = policy.offers.last().map_or(100, |offer| policy.percent_at(offer, now));
     let pointer = ReleasePointer::for_api(&policy, now);
-    let (product, channel) = (product.clone(), channel.clone());
+    let product = product.clone();
+    let channel = channel.clone();
     ChannelRow { product, channel, pointer, policy, rollout_percent, floor, outcomes, progress: None }
 }
 
@@ -51,7 +52,8 @@ fn plan(
     keys: &KeyStore,
     now: UtcTime,
 ) -> Result<ChangeOutcome, ErrorBody> {
-    let (product, channel) = (&request.product, &request.channel);
+    let product = &request.product;
+    let channel = &request.channel;
     if let Some((policy, ticket)) = view.channels.get(&(product.clone(), channel.clone())).zip(ticket) {
         approval::check_ticket(policy, &request.change, ticket).map_err(|cause| refusal_error(&cause))?;
     }
@@ -79,7 +81,8 @@ fn changed_view(
     if matches!(request.change, ChannelChange::Resume { .. }) {
         channel.pointer.resumed_at.get_or_insert(now);
     }
-    let (warnings, dry_run) = (changed.warnings, timestamp_version.is_none());
+    let warnings = changed.warnings;
+    let dry_run = timestamp_version.is_none();
     let needs_confirmation = changed.needs_confirmation;
     ChannelChangeView {
         schema: Schema,
@@ -101,7 +104,8 @@ pub(crate) fn sign(
     keys: &KeyStore,
     now: UtcTime,
 ) -> Result<SignedChange<ChannelChangeView>, ErrorBody> {
-    let (product, channel) = (&request.product, &request.channel);
+    let product = &request.product;
+    let channel = &request.channel;
     let changed = plan(request, ticket, view, keys, now)?;
     let signed = updraft_publisher::policy::sign(&changed, product, channel, view, keys, now).map_err(failure)?;
     let halted = match &request.change {
@@ -129,12 +133,14 @@ impl CallHandler {
             });
             unsigned = querying.await?;
             if let Some(progress) = unsigned.take_if(|_| !request.dry_run) {
-                let (product, channel) = (request.product.clone(), request.channel.clone());
+                let product = request.product.clone();
+                let channel = request.channel.clone();
                 // If the seed cannot sign, the rollback itself says why.
                 let _ = self.event_loop.sign_progress(product, channel, Box::new(progress)).await;
             }
         }
-        let (followed, change) = ((request.product.clone(), request.channel.clone()), request.change.clone());
+        let followed = (request.product.clone(), request.channel.clone());
+        let change = request.change.clone();
         let querying = self.event_loop.query(move |runtime| {
             let (affected, mut warnings) = runtime.engine.preview_change(&followed, &change, runtime.now());
             warnings.extend(runtime.offline_warning());
@@ -142,7 +148,8 @@ impl CallHandler {
         });
         let (view, affected, mut warnings) = querying.await??;
         if matches!(request.change, ChannelChange::Assign { .. }) {
-            let (followed, view) = ((request.product.clone(), request.channel.clone()), view.clone());
+            let followed = (request.product.clone(), request.channel.clone());
+            let view = view.clone();
             let store = self.event_loop.storage.store.clone();
             let inspecting = blocking(move || {
                 let version = view.channels.get(&followed)?.newest_version()?;
@@ -177,7 +184,8 @@ impl CallHandler {
     /// Pauses or resumes by a brake, so that neither waits for a bucket. Returns `None` if the request must be signed
     /// like any other.
     async fn change_brake(&self, request: &ChannelRequest) -> Result<Option<ChannelChangeView>, ErrorBody> {
-        let (is_pause, request) = (matches!(request.change, ChannelChange::Pause { .. }), request.clone());
+        let is_pause = matches!(request.change, ChannelChange::Pause { .. });
+        let request = request.clone();
         let copy = request.clone();
         let braking = self.event_loop.run(move |runtime| Box::pin(runtime.change_brake(copy)));
         let Some(mut braked) = braking.await?? else { return Ok(None) };
@@ -207,8 +215,12 @@ impl CallHandler {
 impl Runtime {
     /// Applies a request to the brake of its channel. Returns the effect, or `None` if the brake is not enough.
     async fn change_brake(&mut self, request: ChannelRequest) -> Result<Option<ChannelChangeView>, ErrorBody> {
-        let (followed, view) = ((request.product.clone(), request.channel.clone()), self.own_catalog()?.clone());
-        let Some(signed) = view.channels.get(&followed).filter(|_| self.is_online) else { return Ok(None) };
+        let followed = (request.product.clone(), request.channel.clone());
+        let view = self.own_catalog()?.clone();
+        if !self.is_online {
+            return Ok(None);
+        }
+        let Some(signed) = view.channels.get(&followed) else { return Ok(None) };
         let brake = self.engine.brake(&followed);
         let changed = match &request.change {
             _ if signed.pause.is_some() => return Ok(None),
@@ -217,7 +229,8 @@ impl Runtime {
                 changed.map_err(|cause| refusal_error(&cause))?
             }
             ChannelChange::Resume { version: None } if brake.is_some_and(|brake| brake.pause.is_some()) => {
-                let (policy, changes) = (ChannelPolicy::clone(signed), vec!["resumed".to_owned()]);
+                let policy = ChannelPolicy::clone(signed);
+                let changes = vec!["resumed".to_owned()];
                 ChangeOutcome { policy, floor: None, changes, warnings: Vec::new(), needs_confirmation: false }
             }
             ChannelChange::Resume { version }
@@ -229,12 +242,14 @@ impl Runtime {
             }
             _ => return Ok(None),
         };
-        let ((product, channel), pause) = (followed, changed.policy.pause.clone());
+        let (product, channel) = followed;
+        let pause = changed.policy.pause.clone();
         self.handle_command(OperatorCommand::BrakePause { product, channel, pause }).await?;
         if self.event_loop.lease.as_ref().is_some_and(|lease| lease.status() != LeaseStatus::Held) {
             let text =
                 format!("{}:{}: {}, without the bucket", request.product, request.channel, changed.changes.join("; "));
-            let (kind, product) = (EventKind::ChannelChanged, Some(request.product.clone()));
+            let kind = EventKind::ChannelChanged;
+            let product = Some(request.product.clone());
             self.emit(NodeEvent { kind, product, version: None, peer: None, text }).await;
         }
         Ok(Some(ChannelChangeView { dry_run: false, ..changed_view(&request, changed, &view, None) }))
@@ -262,7 +277,9 @@ impl Runtime {
             ChannelRow { progress: Some(progress), ..row }
         });
         let channels: Vec<ChannelRow> = channels.collect();
-        if let Some(product) = product.filter(|_| channels.is_empty()) {
+        if let Some(product) = product
+            && channels.is_empty()
+        {
             let name = channel.map(|channel| format!(":{channel}")).unwrap_or_default();
             let body = failure(format!("no channel {product}{name} is known here"));
             return Err(body.with_hint("`updraft channel show` lists every channel"));

@@ -81,7 +81,7 @@ pub(crate) fn paused(engine: &Engine) -> Vec<PausedRow> {
     let row = |((product, channel), policy): (&(Product, Channel), &ChannelPolicy)| PausedRow {
         product: product.clone(),
         channel: channel.clone(),
-        halted: policy.offers.last().filter(|_| policy.pause.is_none()).map(|offer| offer.version.clone()),
+        halted: if policy.pause.is_none() { policy.offers.last().map(|offer| offer.version.clone()) } else { None },
         reason: policy.pause.as_ref().and_then(|pause| pause.reason.as_ref()).or(newest_halt(policy)).cloned(),
     };
     channels.filter(|(_, policy)| is_stopped(policy)).map(|(key, policy)| row((key, policy))).collect()

@@ -226,7 +226,8 @@ impl PublishSession {
         let request = Arc::new(request);
         let view = self.wait_for_seed(request.dry_run).await?;
         let mut prepared = self.pack(&request, release, view.clone()).await?;
-        let (followed, own) = ((request.product.clone(), request.channel.clone()), request.rollout.clone());
+        let followed = (request.product.clone(), request.channel.clone());
+        let own = request.rollout.clone();
         let checking = self.event_loop.query(move |runtime| runtime.engine.stage_warnings(&followed, own.as_ref()));
         prepared.warnings.extend(checking.await?);
         if request.dry_run || prepared.is_published {
@@ -293,7 +294,8 @@ impl PublishSession {
 
     /// Delegates a new product to this publisher. Needs the targets key.
     async fn add_product(&self, product: &Product) -> Result<(), ErrorBody> {
-        let (product, publisher) = (product.clone(), self.keys.clone());
+        let product = product.clone();
+        let publisher = self.keys.clone();
         let adding = self.event_loop.sign(Some(&self.reply), move |view, keys, now| {
             if view.trusted.signers(&RoleName::releases(&product)).is_some() {
                 return Err(ErrorBody::new(ErrorCode::NothingToDo, format!("{product} is a product already")));
@@ -319,8 +321,10 @@ impl PublishSession {
         release: Option<File>,
         view: Arc<CatalogView>,
     ) -> Result<PreparedRelease, ErrorBody> {
-        let (request, keys) = (request.clone(), self.keys.clone());
-        let (storage, reply) = (self.event_loop.storage.clone(), self.reply.clone());
+        let request = request.clone();
+        let keys = self.keys.clone();
+        let storage = self.event_loop.storage.clone();
+        let reply = self.reply.clone();
         let packing = self.event_loop.long_blocking(move || {
             check(&request, &view, &keys, &storage.keys)?;
             let mut report = |done: &updraft_archive::ArchiveProgress| reply.progress(packing(done));
@@ -331,7 +335,8 @@ impl PublishSession {
     }
 
     async fn serve(&self, manifest: &Arc<Manifest>) -> Result<(), ErrorBody> {
-        let (manifest, artifact) = (manifest.clone(), *manifest.artifact());
+        let artifact = *manifest.artifact();
+        let manifest = manifest.clone();
         let keeping = self.event_loop.run(move |runtime| Box::pin(runtime.keep_packed(artifact)));
         // If no result arrives, the disk worker has ended, and the node with it.
         let _ = keeping.await?.await;
@@ -352,7 +357,9 @@ impl PublishSession {
         if is_listed(&prepared.release, &view) {
             return Ok((PatchBases::default(), Vec::new()));
         }
-        let (wanted, new, known) = (request.clone(), prepared.clone(), view.clone());
+        let wanted = request.clone();
+        let new = prepared.clone();
+        let known = view.clone();
         let choosing = self.event_loop.query(move |runtime| {
             let fleet = runtime.engine.fleet();
             let releases = patch_bases(&new.release, &wanted.patch_from, &known, fleet);
@@ -380,7 +387,8 @@ impl PublishSession {
         let wanted = bases.releases.clone();
         let fetching = self.event_loop.run(move |runtime| Box::pin(runtime.fetch_bases(wanted)));
         let fetched = fetching.await?;
-        let (since, missing) = (Instant::now(), fetched.clone());
+        let since = Instant::now();
+        let missing = fetched.clone();
         let poll = move |runtime: &mut Runtime| match missing.iter().find(|base| !runtime.engine.has_artifact(base)) {
             Some(base) if since.elapsed() < BASES_TIMEOUT => {
                 ControlFlow::Continue(fetching_progress(&runtime.engine, base))
@@ -397,8 +405,10 @@ impl PublishSession {
         prepared: &PreparedRelease,
         bases: PatchBases,
     ) -> Result<PreparedRelease, ErrorBody> {
-        let (request, mut prepared) = (request.clone(), prepared.clone());
-        let (store, reply) = (self.event_loop.storage.store.clone(), self.reply.clone());
+        let request = request.clone();
+        let mut prepared = prepared.clone();
+        let store = self.event_loop.storage.store.clone();
+        let reply = self.reply.clone();
         let making = self.event_loop.long_blocking(move || {
             prepared.make_patches(&bases, &request.patch_from, &store, &mut |from| {
                 let text = Some(format!("from {from}"));
@@ -440,7 +450,8 @@ impl PublishSession {
         view: Arc<CatalogView>,
     ) -> Result<PushedRole, ErrorBody> {
         self.reply.progress(RequestProgress::local(ProgressPhase::Signing, 0, None));
-        let (product, keys) = (product.clone(), self.keys.clone());
+        let product = product.clone();
+        let keys = self.keys.clone();
         // A signer may wait for a person.
         let signing = self.event_loop.long_blocking(move || {
             let new = new.as_ref().map(|(prepared, request)| NewRelease {

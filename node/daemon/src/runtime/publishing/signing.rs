@@ -283,11 +283,13 @@ impl EventLoop {
         event: Option<NodeEvent>,
     ) -> Result<(), SignError> {
         if let Some(lease) = &self.lease {
-            let (view, trusted) = (before.clone(), signed.trusted.clone());
+            let view = before.clone();
+            let trusted = signed.trusted.clone();
             self.query(move |runtime| runtime.check_signed(&view.trusted, &trusted)).await??;
             lease.publish(&set, client).await?;
         }
-        let (trusted, kept) = (signed.trusted.clone(), set.clone());
+        let trusted = signed.trusted.clone();
+        let kept = set.clone();
         let saving = self
             .run(move |runtime| Box::pin(async move { runtime.save_signed(&before.trusted, &trusted, kept).await }));
         let saved = saving.await??.await;

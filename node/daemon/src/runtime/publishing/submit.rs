@@ -81,14 +81,18 @@ impl Runtime {
         // A seed's claim to have newer metadata is unverified, so the wait is bounded: the version of the role decides
         // in the end.
         let is_current = !readiness.is_behind || waited > CATCH_UP_TIMEOUT;
-        if let Some(view) =
-            self.engine.catalog().filter(|_| readiness.has_all_metadata && readiness.seeds > 0 && is_current)
+        if readiness.has_all_metadata
+            && readiness.seeds > 0
+            && is_current
+            && let Some(view) = self.engine.catalog()
         {
             return ControlFlow::Break(Ok(view.clone()));
         }
         // A seed that has just started admits nobody yet.
         let refusal = self.engine.refused().filter(|refusal| *refusal != Refusal::NotYet);
-        if let Some(refusal) = refusal.filter(|_| waited > REFUSAL_GRACE) {
+        if waited > REFUSAL_GRACE
+            && let Some(refusal) = refusal
+        {
             return ControlFlow::Break(Err(failure(views::refusal_text(refusal))));
         }
         if waited > SEED_TIMEOUT {
@@ -106,8 +110,8 @@ impl Runtime {
         let Some(view) = self.engine.push_status(self.now()) else {
             return ControlFlow::Break(Err(failure("the push was stopped")));
         };
-        let (is_silent, readiness) =
-            (Duration::from_millis(view.silent_ms) > SEED_TIMEOUT, self.engine.push_readiness());
+        let is_silent = Duration::from_millis(view.silent_ms) > SEED_TIMEOUT;
+        let readiness = self.engine.push_readiness();
         ControlFlow::Break(match view.status {
             Some(PushResponse::Published { timestamp_version }) => Ok(SubmitOutcome::Published(timestamp_version)),
             Some(PushResponse::Bases { artifacts, recompression }) => {

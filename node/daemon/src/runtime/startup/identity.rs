@@ -107,7 +107,9 @@ impl Runtime {
         if self.renewed.is_cancelled() {
             return;
         }
-        let (data_dir, old, renewed) = (self.config.data_dir.clone(), self.peer_id.clone(), self.renewed.clone());
+        let data_dir = self.config.data_dir.clone();
+        let old = self.peer_id.clone();
+        let renewed = self.renewed.clone();
         spawn_blocking(move || match renew(&data_dir) {
             Ok(new) => {
                 let new = new.identity.peer_id();

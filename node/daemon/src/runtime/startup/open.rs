@@ -117,7 +117,7 @@ fn needs_no_database(data_dir: &Path) -> bool {
 /// Recovers the repository of a seed whose database was lost. Like a restored backup, the seed queries its peers before
 /// it signs anything.
 fn recover_repository(data_dir: &Path, store: &Store, state: &StateDb) -> Result<Digest, OpenError> {
-    let found = inspect::read(data_dir).ok().flatten().filter(|_| needs_no_database(data_dir));
+    let found = if needs_no_database(data_dir) { inspect::read(data_dir).ok().flatten() } else { None };
     let repository = found.and_then(|found| found.view.trusted.repository());
     let repository = repository.ok_or_else(|| OpenError::NoRepository(data_dir.to_owned()))?;
     store.metadata(&repository)?.mark_copy()?;
@@ -171,7 +171,8 @@ impl NodeStorage {
             return Err(OpenError::Unreadable { path, source, data_dir: data_dir.to_owned() });
         }
         store.restore_signed(&metadata)?;
-        let (keys, artifact_keys) = (KeyStore::new(data_dir), Arc::new(ArtifactKeys::open(&state, ticket.as_ref())?));
+        let keys = KeyStore::new(data_dir);
+        let artifact_keys = Arc::new(ArtifactKeys::open(&state, ticket.as_ref())?);
         let members_keys = MembersKeys::new(keys.clone());
         Ok(Self { state, artifact_keys, store, keys, members_keys, repository, ticket, metadata })
     }
@@ -210,8 +211,8 @@ impl NodeStorage {
         let made = updraft_publisher::create(&keys, products, wall_clock())?;
         let metadata = store.metadata(&made.id)?;
         metadata.record_signed(&made.signed.full_set())?;
-        let (members_keys, artifact_keys) =
-            (MembersKeys::new(keys.clone()), Arc::new(ArtifactKeys::open(&state, None)?));
+        let members_keys = MembersKeys::new(keys.clone());
+        let artifact_keys = Arc::new(ArtifactKeys::open(&state, None)?);
         let repository = made.id;
         let storage = Self { state, artifact_keys, store, keys, members_keys, repository, ticket: None, metadata };
         // This write commits the repository. Before it, creation can be repeated; after it, each start restores missing
@@ -326,7 +327,8 @@ mod tests {
     #[test]
     fn a_repository_is_made_again_where_that_was_interrupted() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
-        let (place, runs) = (scratch.path().to_owned(), Arc::new(AtomicBool::new(false)));
+        let place = scratch.path().to_owned();
+        let runs = Arc::new(AtomicBool::new(false));
         let is_first = runs.clone();
         steps::listen(move |step| {
             let DiskStep::Rename { to, .. } = step else { return };
@@ -356,7 +358,8 @@ mod tests {
     #[test]
     fn a_seed_goes_on_without_its_database_and_nobody_else_does() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
-        let (database, open) = (scratch.path().join("state.db"), || NodeStorage::open_existing(scratch.path()));
+        let database = scratch.path().join("state.db");
+        let open = || NodeStorage::open_existing(scratch.path());
         let made = NodeStorage::create(scratch.path(), &["app".parse().expect("a name")]).expect("a new repository");
         let repository = made.repository;
         assert!(!made.is_copy());
@@ -393,7 +396,8 @@ mod tests {
     #[test]
     fn a_peer_whose_database_is_damaged_joins_again_and_a_seed_is_left_alone() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
-        let (seed, peer) = (scratch.path().join("seed"), scratch.path().join("peer"));
+        let seed = scratch.path().join("seed");
+        let peer = scratch.path().join("peer");
         let seeds = NodeStorage::create(&seed, &["app".parse().expect("a name")]).expect("a new repository");
         let ticket = ticket(seeds.repository, 1);
         drop(seeds);

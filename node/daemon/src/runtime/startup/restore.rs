@@ -33,7 +33,8 @@ pub(crate) struct RestoredSubscriptions {
 
 /// Converts a configured subscription into the engine's form.
 pub(crate) fn spec_of(subscription: &SubscriptionConfig) -> SubscriptionSpec {
-    let (product, channel) = (subscription.product.clone(), subscription.channel.clone());
+    let product = subscription.product.clone();
+    let channel = subscription.channel.clone();
     let directory = subscription.directory.as_ref().map(|path| path.to_string_lossy().into_owned());
     SubscriptionSpec { product, channel, directory, builds: Builds::Own }
 }
@@ -256,7 +257,8 @@ mod tests {
         let [editor, writer] = ["editor", "writer"].map(|name| name.parse::<Product>().expect("a name"));
         let storage =
             NodeStorage::create(&scratch.path().join("data"), std::slice::from_ref(&editor)).expect("a new repository");
-        let (state, directory) = (&storage.state, scratch.path().join("editor"));
+        let state = &storage.state;
+        let directory = scratch.path().join("editor");
         state.journal(&attempt(&directory, &editor, release()), wall_clock()).expect("journalled");
         let directories = KnownDirectories::of(state).expect("readable");
         for (product, is_its) in [(editor, true), (writer, false)] {
@@ -281,7 +283,8 @@ mod tests {
     fn a_subscription_that_cannot_be_followed_does_not_stop_the_others() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
         let data_dir = scratch.path().join("data");
-        let (editor, product) = (scratch.path().join("editor"), "editor".parse::<Product>().expect("a name"));
+        let editor = scratch.path().join("editor");
+        let product = "editor".parse::<Product>().expect("a name");
         let storage = NodeStorage::create(&data_dir, std::slice::from_ref(&product)).expect("a new repository");
         let installed = release();
         let outcome = AttemptOutcome {

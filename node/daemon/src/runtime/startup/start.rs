@@ -117,7 +117,9 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
 ///
 /// If the data directory is in use, or cannot be opened.
 pub async fn start_offline(config: NodeConfig) -> Result<RunningNode, StartError> {
-    let (notify, map_port, assigned) = (Vec::new(), false, None);
+    let notify = Vec::new();
+    let map_port = false;
+    let assigned = None;
     let config = NodeConfig { ticket: None, http: None, metrics: None, notify, map_port, assigned, ..config };
     Box::pin(begin(NodeConfig { adopt_wait_seconds: 0, launched_from: None, ..config }, false)).await
 }
@@ -154,10 +156,13 @@ async fn load(config: &mut NodeConfig, is_online: bool, stop: &CancellationToken
         tracing::warn!("{why}: the node has a new identity, and `updraft fleet` lists it as a new machine");
     }
     config.role = role(config, &storage, is_online)?;
-    let (peer_id, now) = (identity.peer_id(), Now { wall: wall_clock(), mono_ms: 0 });
+    let peer_id = identity.peer_id();
+    let now = Now { wall: wall_clock(), mono_ms: 0 };
     let (swarm_inputs, inputs) = mpsc::channel(INPUT_CAPACITY);
     let (swarm, followed, web_seeds) = if is_online {
-        let (listen, servers, mdns) = (config.listen.clone(), config.http_servers(), config.mdns);
+        let listen = config.listen.clone();
+        let servers = config.http_servers();
+        let mdns = config.mdns;
         blocking(move || firewall::allow(&listen, &servers, mdns)).await;
         let blocks = Arc::new(blocks::StoreBlocks(storage.store.clone()));
         let swarm = swarm::spawn(&network(config, &storage, identity), blocks, swarm_inputs)?;
@@ -177,7 +182,10 @@ async fn load(config: &mut NodeConfig, is_online: bool, stop: &CancellationToken
         engine.on_subscribe_failed(one.product.clone(), one.channel.clone(), one.reason.clone().unwrap_or_default());
     }
     effects.extend(faulty.iter().filter_map(|one| Some(alarm(Some(one.product.clone()), one.reason.clone()?))));
-    if let Some(view) = engine.catalog().filter(|_| is_online && config.role == NodeRole::Seed) {
+    if is_online
+        && config.role == NodeRole::Seed
+        && let Some(view) = engine.catalog()
+    {
         storage.keys.check_online(&view.trusted)?;
         effects.extend(
             ceremony::missing_key_warnings(&storage.keys, &view.trusted).into_iter().map(|text| alarm(None, text)),
@@ -206,7 +214,8 @@ async fn begin(mut config: NodeConfig, is_online: bool) -> Result<RunningNode, S
     let (calls, called) = serve_commands(&config, is_online, &http_backend, &stop)?;
     let (result_sender, results) = mpsc::channel(RESULT_CAPACITY);
     let write_error = WriteError::default();
-    let (replaced, renewed) = (CancellationToken::new(), CancellationToken::new());
+    let replaced = CancellationToken::new();
+    let renewed = CancellationToken::new();
     let followed = [&config.subscriptions[..], &assigned].concat();
     let installs =
         InstallWorkers::new(&storage, &result_sender, config.settings.keep_releases, &followed, &stop, &replaced);
@@ -256,7 +265,7 @@ async fn begin(mut config: NodeConfig, is_online: bool) -> Result<RunningNode, S
     }
     let task = spawn(runtime.run(swarm, inputs, steps, effects));
     spawn(stop.run_until_cancelled_owned(calls::serve(event_loop.clone(), called)));
-    if let Some(lease) = lease.filter(|_| is_online) {
+    if is_online && let Some(lease) = lease {
         spawn(lease.run(event_loop.clone()));
     }
     let stop = running.disarm();
@@ -287,7 +296,8 @@ fn role(config: &NodeConfig, storage: &NodeStorage, is_online: bool) -> Result<N
 
 /// Loads or creates the node's identity.
 async fn load_identity(config: &NodeConfig, storage: &NodeStorage) -> Result<identity::LoadedIdentity, StartError> {
-    let (data_dir, storage) = (config.data_dir.clone(), storage.clone());
+    let data_dir = config.data_dir.clone();
+    let storage = storage.clone();
     let loading = blocking(move || {
         let is_known = !storage.state.known_peers().map_err(OpenError::from)?.is_empty();
         Ok(identity::load(&data_dir, is_known)?)

@@ -133,7 +133,8 @@ impl Runtime {
             self.install_step(&of, InstallJob::Collect(GcJob { directory, dry_run, reply })).await;
         }
         let removed = self.barrier().await;
-        let (data_dir, directories) = (self.config.data_dir.clone(), self.install_directories());
+        let data_dir = self.config.data_dir.clone();
+        let directories = self.install_directories();
         let cache_limit_bytes = self.engine.settings().cache_limit_bytes;
         GcRun { artifacts, trees, removed, data_dir, directories, cache_limit_bytes }
     }
@@ -155,7 +156,8 @@ impl Runtime {
 /// Scans an install directory, and collects its garbage unless this is a dry run. `gc_error` receives the reason if an
 /// item could not be removed.
 pub(crate) fn run_job(job: GcJob, install_dir: &InstallDir, keep_releases: u32, gc_error: &Mutex<Option<String>>) {
-    let (directory, mut found) = (job.directory, GcReport::default());
+    let directory = job.directory;
+    let mut found = GcReport::default();
     // Sizes are measured before the removal.
     match directory.rows(install_dir, keep_releases) {
         Ok(rows) => found.rows = rows,

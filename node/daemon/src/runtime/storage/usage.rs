@@ -35,7 +35,8 @@ impl Runtime {
             return;
         }
         self.disk.due = Duration::MAX;
-        let (data_dir, directories) = (self.config.data_dir.clone(), self.install_directories());
+        let data_dir = self.config.data_dir.clone();
+        let directories = self.install_directories();
         self.read_then(
             move |_| {
                 let began = Instant::now();
@@ -73,7 +74,8 @@ mod tests {
     #[test]
     fn every_byte_of_a_node_is_counted_once() {
         let scratch = tempfile::tempdir().expect("a directory");
-        let (data_dir, app) = (scratch.path().join("data"), scratch.path().join("app"));
+        let data_dir = scratch.path().join("data");
+        let app = scratch.path().join("app");
         let files = [
             ("data/artifacts/ab/data", 1),
             ("app/releases/1/file", 2),

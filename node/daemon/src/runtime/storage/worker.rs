@@ -157,12 +157,14 @@ impl DiskWorker {
             StoreEffect::Save(saves) => self.save(&saves),
             StoreEffect::Open { manifest } => self.open(manifest),
             StoreEffect::Check { artifact, have, hash } => {
-                let (artifact, done) = (self.storage.store.get(&artifact), self.done.clone());
+                let artifact = self.storage.store.get(&artifact);
+                let done = self.done.clone();
                 let Some(artifact) = artifact else { return };
                 drop(spawn_blocking(move || report_lost_pieces(&artifact, have, hash, &done)));
             }
             StoreEffect::Patch { step, directory } => {
-                let (store, done) = (self.storage.store.clone(), self.done.clone());
+                let store = self.storage.store.clone();
+                let done = self.done.clone();
                 let is_seed = self.storage.ticket.is_none();
                 let leave_free = if is_seed { LEAVE_FREE_BYTES } else { 0 };
                 drop(spawn_blocking(move || {
@@ -190,7 +192,8 @@ impl DiskWorker {
             }
             StoreEffect::SaveMembership(membership) => self.write(move |state| state.put_membership(&membership)),
             StoreEffect::SaveTurn { peer, turn, number } => {
-                let (done, lease) = (self.done.clone(), self.lease.clone());
+                let done = self.done.clone();
+                let lease = self.lease.clone();
                 self.write(move |state| {
                     state.put_turn(&peer, turn.as_ref())?;
                     if let Some(lease) = lease.clone() {
@@ -212,7 +215,7 @@ impl DiskWorker {
                 let is_new = |node: &NodeRecord| node.last_seen.seconds_since(node.first_seen) < NEW_MACHINE_S;
                 let have_joined = kept.iter().any(|(_, node)| is_new(node));
                 self.write(move |state| state.put_nodes(&kept, &forgotten));
-                if let Some(lease) = self.lease.as_ref().filter(|_| have_joined) {
+                if have_joined && let Some(lease) = self.lease.as_ref() {
                     lease.on_machine_joined();
                 }
             }
@@ -248,7 +251,8 @@ impl DiskWorker {
             tracing::error!(%error, "metadata could not be saved; it is fetched again after a restart");
             return;
         }
-        if let Some(lease) = self.lease.as_ref().filter(|_| saves.iter().any(|save| matches!(save, SaveItem::Original)))
+        if let Some(lease) = self.lease.as_ref()
+            && saves.iter().any(|save| matches!(save, SaveItem::Original))
         {
             lease.confirm();
         }

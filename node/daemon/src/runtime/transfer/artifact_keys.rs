@@ -148,7 +148,7 @@ impl NodeStorage {
     /// The key of an artifact for another node, with its voucher if there is one. `role` are the keys of `members`.
     pub(crate) fn key_to_send(&self, artifact: &Digest, role: &[PublicKey]) -> Option<VouchedKey> {
         let keys = &self.artifact_keys;
-        let stored = lock(&keys.vouched).get(artifact).filter(|_| keys.secret.is_none()).cloned();
+        let stored = if keys.secret.is_none() { lock(&keys.vouched).get(artifact).cloned() } else { None };
         stored.or_else(|| {
             let key = keys.all(artifact).into_iter().next()?;
             let signer = keys.secret.as_ref().and_then(|_| self.members_keys.signing_keys(role).ok()?.pop());
@@ -204,8 +204,11 @@ mod tests {
         let mut storage = NodeStorage::create(scratch.path(), &["app".parse().expect("a name")]).expect("created");
         let ticket = repository.ticket(Vec::new());
         storage.artifact_keys = ArtifactKeys::open(&storage.state, Some(&ticket)).expect("opened").into();
-        let (artifact, from) = (Digest::of(b"artifact"), PeerId::from_bytes(&[1; 8]).expect("in bounds"));
-        let (signer, chosen, real) = (repository.members_key(), ArtifactKey([1; 32]), ArtifactKey([2; 32]));
+        let artifact = Digest::of(b"artifact");
+        let from = PeerId::from_bytes(&[1; 8]).expect("in bounds");
+        let signer = repository.members_key();
+        let chosen = ArtifactKey([1; 32]);
+        let real = ArtifactKey([2; 32]);
         let voucher = |key: ArtifactKey, artifact, signer| Some(key.voucher(artifact, &storage.repository, signer));
         let receive = |key| storage.receive_key(&from, false, &artifact, key, &[signer.public()]);
         let customer = updraft_protocol::key::SigningKey::from_seed([9; 32]);
@@ -230,7 +233,8 @@ mod tests {
     fn a_seed_has_the_same_key_after_a_restart_and_another_for_each_artifact() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
         let open = || StateDb::open(&scratch.path().join("state.db")).expect("opened");
-        let (one, two) = (Digest::of(b"one"), Digest::of(b"two"));
+        let one = Digest::of(b"one");
+        let two = Digest::of(b"two");
         let keys = ArtifactKeys::open(&open(), None).expect("opened");
         let key = keys.get(&one);
         assert!(key.is_some() && key != keys.get(&two));

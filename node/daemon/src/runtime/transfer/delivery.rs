@@ -58,15 +58,19 @@ impl CallHandler {
         let find = move |runtime: &mut Runtime| runtime.find_release(&product, version.as_ref(), platform.as_ref());
         let release = self.event_loop.query(find).await??;
         let path = self.deliver(&release, output).await?;
-        let (product, platform) = (release.id.product.clone(), release.id.platform.clone());
-        let (version, sha256, size_bytes) = (release.id.version.to_string(), release.artifact, release.length);
+        let product = release.id.product.clone();
+        let platform = release.id.platform.clone();
+        let version = release.id.version.to_string();
+        let sha256 = release.artifact;
+        let size_bytes = release.length;
         Ok(ApiResponse::Fetch(FetchView { schema: Schema, product, version, platform, path, sha256, size_bytes }))
     }
 
     /// Fetches an artifact and writes it to `output`. Returns the output path, or the artifact's path in the store if
     /// `output` is `None`.
     async fn deliver(&self, release: &Arc<Release>, output: Option<OutputFile>) -> Result<PathBuf, ErrorBody> {
-        let (event_loop, artifact) = (&self.event_loop, release.artifact);
+        let event_loop = &self.event_loop;
+        let artifact = release.artifact;
         event_loop.input(Input::Operator(OperatorCommand::Fetch(release.clone()))).await?;
         for _ in 0..MAX_TRIES {
             let poll = move |runtime: &mut Runtime| {
@@ -77,7 +81,9 @@ impl CallHandler {
                 }
             };
             event_loop.poll_until_done(&self.reply, poll).await?;
-            let (store, output, reply) = (event_loop.storage.store.clone(), output.clone(), self.reply.clone());
+            let store = event_loop.storage.store.clone();
+            let output = output.clone();
+            let reply = self.reply.clone();
             match blocking(move || put(&store, &artifact, output, &reply)).await? {
                 DeliveryOutcome::Written(path) => return Ok(path),
                 // The artifact was changed only for a moment.
@@ -109,7 +115,8 @@ impl Runtime {
     /// Fetches damaged pieces again.
     async fn repair(&mut self, release: Arc<Release>, lost: Vec<u32>) {
         let text = format!("{} pieces were damaged or changed on disk: they are fetched again", lost.len());
-        let (product, version) = (Some(release.id.product.clone()), Some(release.id.version.clone()));
+        let product = Some(release.id.product.clone());
+        let version = Some(release.id.version.clone());
         self.emit(NodeEvent { kind: EventKind::Alarm, product, version, peer: None, text }).await;
         self.input(Input::ArtifactChecked { artifact: release.artifact, lost }).await;
         self.input(Input::Operator(OperatorCommand::Fetch(release))).await;
@@ -159,7 +166,8 @@ fn write_out(artifact: &ArtifactHandle, output: &OutputFile, reply: &ReplySender
 /// Copies an artifact to the file `to`, in the kernel where possible. Returns `false` if the artifact is corrupt, or is
 /// modified during the copy.
 fn copy(artifact: &ArtifactHandle, mut to: &File, reply: &ReplySender) -> io::Result<bool> {
-    let (source, total) = (File::open(artifact.path())?, artifact.manifest().length());
+    let source = File::open(artifact.path())?;
+    let total = artifact.manifest().length();
     let before = source.metadata()?.modified()?;
     let mut done = 0;
     while done < total {

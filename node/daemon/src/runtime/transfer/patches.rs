@@ -92,7 +92,8 @@ pub(crate) fn rebuild(
     leave_free: u64,
     is_stopping: &dyn Fn() -> bool,
 ) -> Result<Manifest, RebuildError> {
-    let (from, to) = (step.base(), &step.to);
+    let from = step.base();
+    let to = &step.to;
     let free = store.available_bytes()?;
     if to.length > free {
         return Err(RebuildError::Space { needed: to.length, free });

@@ -19,8 +19,10 @@ const MAX_ARTIFACTS: usize = 32;
 const MAX_SOURCES: usize = 16;
 
 pub(crate) fn limits(engine: &Engine) -> LimitsView {
-    let (settings, current) = (engine.settings(), engine.current_limits());
-    let (upload, download) = (current.upload.clone(), current.download.clone());
+    let settings = engine.settings();
+    let current = engine.current_limits();
+    let upload = current.upload.clone();
+    let download = current.download.clone();
     let lan_exempt = settings.limits.lan_exempt;
     LimitsView { upload, download, lan_exempt, egress_budget_percent: settings.egress_budget_percent }
 }
@@ -37,7 +39,8 @@ fn reused_bytes(engine: &Engine, transfer: &Transfer) -> u64 {
 /// Returns the traffic of all artifacts since the node started.
 pub(crate) fn totals(engine: &Engine, counters: &SwarmCounters, http: &UploadThrottle) -> TrafficView {
     let totals = engine.fetch().totals();
-    let (control_in, control_out) = (counters.control_in_bytes(), counters.control_out_bytes());
+    let control_in = counters.control_in_bytes();
+    let control_out = counters.control_out_bytes();
     TrafficView {
         bytes_in: totals.received(),
         bytes_out: totals.sent,

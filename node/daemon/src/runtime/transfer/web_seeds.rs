@@ -41,7 +41,8 @@ impl WebSeedBackend for NodeBackend {
 
     fn matching_key(&self, artifact: &Digest, first_piece: &[u8]) -> Option<ArtifactKey> {
         let stored = self.http.storage.store.get(artifact)?;
-        let (manifest, mut plain) = (stored.manifest(), Vec::new());
+        let manifest = stored.manifest();
+        let mut plain = Vec::new();
         let first = manifest.index(0)?;
         self.http.storage.artifact_keys.all(artifact).into_iter().find(|key| {
             first_piece.clone_into(&mut plain);
@@ -104,7 +105,8 @@ impl Runtime {
 
     fn wanted(&self, seed: &PeerId, handle: u32, artifact: Digest, block: BlockRange) -> Option<WebBlockRequest> {
         let download = self.engine.downloads().find(|download| download.sha256 == artifact)?;
-        let (length, path) = (download.length, path_of(download));
+        let length = download.length;
+        let path = path_of(download);
         if self.serves_plaintext(seed) {
             return Some(WebBlockRequest { handle, artifact, length, path, first_piece: None, block });
         }

@@ -115,7 +115,8 @@ impl ActiveLimits {
         self.http_cap = self.current.upload.bytes_per_second;
         if self.is_metered {
             // The end of a window still counts, because it changes the cap for HTTP clients.
-            (self.current.upload.bytes_per_second, self.current.upload.why) = (Some(0), "metered network".to_owned());
+            self.current.upload.bytes_per_second = Some(0);
+            self.current.upload.why = "metered network".to_owned();
         }
         (!first && before != self.current).then_some(before)
     }

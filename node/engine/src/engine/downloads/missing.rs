@@ -35,7 +35,8 @@ impl ReleaseSearch {
         if missing != self.missing {
             *self = Self { missing, number: 0, since_ms: now_ms };
         } else if now_ms >= self.since_ms + interval_ms {
-            (self.number, self.since_ms) = (self.number + 1, now_ms);
+            self.number = self.number + 1;
+            self.since_ms = now_ms;
         }
         (now_ms < self.since_ms + SEARCH_TIMEOUT_MS).then_some(self.number)
     }
@@ -44,7 +45,8 @@ impl ReleaseSearch {
 impl Engine {
     /// The listed releases whose files this seed lacks, the newest of each product first. Empty on a peer.
     pub fn missing_releases(&self) -> Vec<Arc<Release>> {
-        let releases = self.catalog.view().filter(|_| self.config.is_seed).into_iter().flat_map(|view| &view.releases);
+        let view = if self.config.is_seed { self.catalog.view() } else { None };
+        let releases = view.into_iter().flat_map(|view| &view.releases);
         // A seed with more artifacts than it can serve has left some out.
         let has_slot = self.wanted.known().nth(MAX_SESSION_ARTIFACTS as usize - 1).is_none();
         releases.rev().filter(|release| has_slot && !self.fetch.is_complete(&release.artifact)).cloned().collect()

@@ -130,7 +130,8 @@ impl Engine {
         for step in self.patches.fail(file, &reason) {
             let is_fetched = self.config.http.is_some() || !self.is_for_others(&step.to.artifact);
             let next = if is_fetched { "fetching the whole release" } else { "other nodes cannot fetch it from here" };
-            let (from, to) = (&step.base().id.version, &step.to.id);
+            let from = &step.base().id.version;
+            let to = &step.to.id;
             let text = format!("the patch from {from} to {to} cannot be used: {reason}; {next}");
             self.emit_for(&step.to, EventKind::FetchStopped, text);
         }
@@ -176,7 +177,8 @@ impl Engine {
     }
 
     pub(crate) fn emit_for(&mut self, release: &Release, kind: EventKind, text: String) {
-        let (product, version) = (Some(release.id.product.clone()), Some(release.id.version.clone()));
+        let product = Some(release.id.product.clone());
+        let version = Some(release.id.version.clone());
         self.push(Effect::Event(NodeEvent { kind, product, version, peer: None, text }));
     }
 }

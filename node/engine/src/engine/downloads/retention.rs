@@ -146,7 +146,7 @@ impl Engine {
         let is_sound = |view: &&Arc<CatalogView>| {
             view.trusted.is_complete() && view.contradictions.is_empty() && view.altered.is_empty() && is_readable(view)
         };
-        self.catalog.view().filter(is_sound).filter(|_| self.catalog.needed_files().is_empty())
+        if self.catalog.needed_files().is_empty() { self.catalog.view().filter(is_sound) } else { None }
     }
 
     /// Every stored artifact, with the reason for retaining it.
@@ -177,7 +177,8 @@ impl Engine {
         };
         let stored = |artifact: &Digest| {
             let transfer = self.fetch.view(artifact)?;
-            let (length, bytes_done) = (transfer.bytes_total, transfer.bytes_done);
+            let length = transfer.bytes_total;
+            let bytes_done = transfer.bytes_done;
             Some(InventoryEntry { artifact: *artifact, length, bytes_done, need: need_of(artifact) })
         };
         let damaged = self.retention.damaged.iter().filter(|(artifact, _)| self.fetch.view(artifact).is_none());

@@ -151,7 +151,9 @@ impl Engine {
     /// Resets the failure count of a web seed after a success.
     fn reset_backoff(&mut self, id: &PeerId) {
         if let Some(seed) = self.web_seeds.get_mut(id).filter(|seed| !seed.is_banned) {
-            (seed.failures, seed.error, seed.has_responded) = (0, None, true);
+            seed.failures = 0;
+            seed.error = None;
+            seed.has_responded = true;
         }
     }
 
@@ -259,7 +261,8 @@ impl Engine {
                 "{}: {reason}; remove the release there, and copy it again; this node retries in an hour, or after `updraft install`",
                 seed.url
             );
-            (seed.error, seed.retry_at_ms) = (Some(reason), now.mono_ms + BAN_PERIOD_MS);
+            seed.error = Some(reason);
+            seed.retry_at_ms = now.mono_ms + BAN_PERIOD_MS;
             self.emit(EventKind::Alarm, None, text);
             let outcome = self.fetch.remove_web_seed(id, now.mono_ms);
             self.apply_outcome(outcome, now);

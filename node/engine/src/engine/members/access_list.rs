@@ -48,7 +48,8 @@ impl AccessListState {
 impl Engine {
     /// The metadata on which a seed's next signature builds, with the access list that it must carry.
     pub fn view_to_sign(&self, view: &Arc<CatalogView>) -> Arc<CatalogView> {
-        let (access, signed) = (&self.members.access, view.trusted.access_list());
+        let access = &self.members.access;
+        let signed = view.trusted.access_list();
         let mut next = AccessList::clone(&signed);
         // Seeds that share a bucket have one identity. Any other one is an earlier identity, or a thief's.
         next.seeds = [self.config.me.clone()].into();
@@ -69,7 +70,8 @@ impl Engine {
 
     /// Whether the seed should sign now only for the sake of the access list.
     pub(in crate::engine) fn is_access_list_due(&self) -> bool {
-        let (revoked, list) = (&self.members.revoked, self.members.revoked.list());
+        let revoked = &self.members.revoked;
+        let list = self.members.revoked.list();
         let has_news = || revoked.unlisted() > 0 || self.calls().any(|call| !list.outdated.0.contains(&call));
         list.seeds.iter().any(|seed| *seed != self.config.me) || list.revoked.0.len() < MAX_PROMPT_HASHES && has_news()
     }
@@ -96,8 +98,9 @@ impl Engine {
         let access = &mut self.members.access;
         access.removed.retain(|hash| list.revoked.0.contains(hash));
         access.undone.retain(|id| !list.undone.0.contains(id));
-        let (repository, unconfirmed, is_seed) =
-            (self.config.repository, access.unconfirmed.clone(), self.config.is_seed);
+        let repository = self.config.repository;
+        let unconfirmed = access.unconfirmed.clone();
+        let is_seed = self.config.is_seed;
         self.rebuild_revoked(list.clone(), |notice| {
             let id = notice.id(&repository);
             // A seed drops none of its own notices, because a thief may have signed the list.
@@ -105,7 +108,8 @@ impl Engine {
         });
         self.find_seeds();
         self.forget_revoked();
-        let (revoked, machines) = (&self.members.revoked, &mut self.members.access.revoked_machines);
+        let revoked = &self.members.revoked;
+        let machines = &mut self.members.access.revoked_machines;
         let restored = machines.iter().filter(|(peer, record)| !revoked.is_revoked(peer, Some(&record.claims)));
         for (peer, record) in restored.map(|(peer, record)| (peer.clone(), record.clone())).collect::<Vec<_>>() {
             machines.remove(&peer);
@@ -123,7 +127,8 @@ impl Engine {
             next.add(signed.clone(), notice.clone());
         }
         if next.notices().len() != self.members.revoked.notices().len() {
-            (self.members.digest, self.members.has_unsaved) = (None, true);
+            self.members.digest = None;
+            self.members.has_unsaved = true;
         }
         self.members.revoked = Arc::new(next);
     }
@@ -133,7 +138,8 @@ impl Engine {
         if !self.config.is_seed {
             return Err("only the seed can undo a revocation".to_owned().into());
         }
-        let (repository, access) = (self.config.repository, &mut self.members.access);
+        let repository = self.config.repository;
+        let access = &mut self.members.access;
         let key = |target: &RevocationTarget| target.hashes(&repository);
         let undone: BTreeSet<Vec<AccessHash>> = targets.iter().map(key).collect();
         for notice in self.members.revoked.notices().values().filter(|notice| undone.contains(&key(&notice.target))) {

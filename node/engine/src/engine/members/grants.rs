@@ -18,7 +18,9 @@ impl Engine {
     /// Adopts the newest grant of this node that a current key has signed. An older one, which a web server may replay,
     /// does not replace a valid one.
     pub(super) fn open_grant(&mut self, now: Now) {
-        let (members, repository, time) = (&self.members, &self.config.repository, self.grant_clock(now));
+        let members = &self.members;
+        let repository = &self.config.repository;
+        let time = self.grant_clock(now);
         let holder = GrantSubject::Machine(&self.config.me);
         let open = |signed: &Signed| Some((signed.clone(), Grant::open(signed, holder, repository, &members.keys)?));
         let is_valid = |(_, grant): &(Signed, Grant)| !grant.is_over(time) && !members.revoked.ends(&grant.claims);
@@ -57,7 +59,10 @@ impl Engine {
         let own = self.members.grant.as_ref().filter(|grant| !grant.is_over(time));
         let next = own.map_or_else(|| Some(Grant::of_seed(time)), |grant| grant.renewed(time));
         let is_asked = self.members.asked_ms.is_some_and(|asked_ms| now.mono_ms < asked_ms + OWN_GRANT_RETRY_MS);
-        if let Some(grant) = next.filter(|_| !is_asked && !self.members.keys.is_empty()) {
+        if let Some(grant) = next
+            && !is_asked
+            && !self.members.keys.is_empty()
+        {
             self.members.asked_ms = Some(now.mono_ms);
             self.push(Effect::Grant { peer: self.config.me.clone(), grant });
         }
@@ -66,7 +71,10 @@ impl Engine {
     /// Enrols a machine that came with a ticket. Returns false if the ticket has become full or was closed
     /// meanwhile.
     pub(in crate::engine) fn admit(&mut self, peer: &PeerId, address: &str, member: &Member, now: Now) -> bool {
-        let Some(Grant { claims, .. }) = member.grant.as_ref().filter(|_| member.is_new) else { return true };
+        if !member.is_new {
+            return true;
+        }
+        let Some(Grant { claims, .. }) = member.grant.as_ref() else { return true };
         if self.fleet.registry.claims().get(peer) == Some(claims) {
             return true;
         }
@@ -142,7 +150,8 @@ impl Engine {
 
     /// The first grant of a machine, or a renewal that is due.
     fn next_grant(&self, peer: &PeerId, member: &Member, now: Now) -> Option<Grant> {
-        let (grant, time) = (member.grant.as_ref()?, self.grant_clock(now));
+        let grant = member.grant.as_ref()?;
+        let time = self.grant_clock(now);
         let claims = || self.fleet.registry.claims().get(peer).unwrap_or(&grant.claims).clone();
         let new = || Grant { serial: self.valid_serial(peer), ..Grant::new(grant.role, claims(), time) };
         if member.is_new { Some(new()) } else { grant.renewed(time) }
@@ -181,9 +190,11 @@ impl Engine {
     }
 
     fn reissue_grant(&mut self, peer: &PeerId) {
-        if let Some(session) = self.peers.session_mut(peer).filter(|_| self.fleet.registry.claims().contains_key(peer))
+        if self.fleet.registry.claims().contains_key(peer)
+            && let Some(session) = self.peers.session_mut(peer)
         {
-            (session.member.is_new, session.member.signer) = (true, None);
+            session.member.is_new = true;
+            session.member.signer = None;
         }
     }
 }

@@ -44,8 +44,11 @@ impl Engine {
     }
 
     pub(super) fn merge_labels(&mut self) {
-        let (claims, state) = (self.own_claims(), &self.members.overrides);
-        let own = state.own_labels.iter().filter(|_| claims.is_none_or(|claims| claims.role != TicketRole::Customer));
+        let claims = self.own_claims();
+        let state = &self.members.overrides;
+        let is_customer = claims.is_some_and(|claims| claims.role == TicketRole::Customer);
+        let own = if is_customer { None } else { Some(&state.own_labels) };
+        let own = own.into_iter().flatten();
         let mut labels = Labels::new();
         for (key, value) in state.own.labels.iter().chain(claims.iter().flat_map(|claims| &claims.labels)).chain(own) {
             if labels.len() < MAX_LABELS {
@@ -155,7 +158,8 @@ impl Engine {
             }
             MachineChange::Hold(reason) => format!("is held: {}", next.hold.insert(truncate_message(&reason))),
             MachineChange::Release => {
-                (next.hold, next.released_at) = (None, Some(now.wall));
+                next.hold = None;
+                next.released_at = Some(now.wall);
                 "is released".to_owned()
             }
             MachineChange::Retry => {

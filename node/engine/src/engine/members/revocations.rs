@@ -76,7 +76,9 @@ impl Engine {
     fn send_notices(&mut self, peer: &PeerId, last: Option<&Signed>) {
         let next: Vec<Signed> = self.members.revoked.signed_after(last).take(MAX_UNVERIFIED).cloned().collect();
         self.send_revoked(peer, &next);
-        if let Some(last) = next.last().filter(|_| next.len() == MAX_UNVERIFIED) {
+        if let Some(last) = next.last()
+            && next.len() == MAX_UNVERIFIED
+        {
             self.members.notice_cursors.insert(peer.clone(), last.clone());
         } else if next.len().is_multiple_of(MAX_REVOCATIONS) {
             // The receiver recognises the last message by its not being full.
@@ -154,7 +156,8 @@ impl Engine {
     /// The new statements among `entries` that a retired key has signed, while this seed still accepts those.
     fn open_retired(&self, entries: &[Signed]) -> Vec<Revocation> {
         let keys: Vec<PublicKey> = self.members.access.retired_keys.iter().copied().map(PublicKey::ed25519).collect();
-        let (repository, revoked) = (&self.config.repository, &self.members.revoked);
+        let repository = &self.config.repository;
+        let revoked = &self.members.revoked;
         let notices = entries.iter().filter_map(|signed| Revocation::open(signed, repository, &keys));
         let is_new =
             |notice: &Revocation| !notice.target.hashes(repository).iter().all(|hash| revoked.noticed().contains(hash));
@@ -196,7 +199,8 @@ impl Engine {
     /// Adds the notices that a current key has signed. Returns the new ones, and the number dropped because too many
     /// are unverified.
     pub(super) fn add_notices(&mut self, entries: Vec<Signed>, is_received: bool) -> (Vec<(Signed, Revocation)>, u64) {
-        let (mut new, mut dropped) = (Vec::new(), 0);
+        let mut new = Vec::new();
+        let mut dropped = 0;
         for signed in entries {
             if self.members.revoked.has(&signed) || self.members.unchecked.contains(&signed) {
                 continue;

@@ -392,7 +392,8 @@ fn the_inventions_of_one_neighbour_do_not_part_a_machine_from_one_that_knows_the
 fn who_is_not_let_in_says_so_once_for_each_reason_until_a_seed_lets_it_in() {
     let mut machine = Machine::new();
     let mut refused_by = |number, refusal| {
-        let (addresses, reason) = (vec!["/ip4/192.0.2.1/tcp/1".to_owned()], String::new());
+        let addresses = vec!["/ip4/192.0.2.1/tcp/1".to_owned()];
+        let reason = String::new();
         let refusal = Some(refusal);
         machine.hear(Input::Swarm(SwarmInput::DialFailed { peer: peer(number), addresses, reason, refusal }));
         (machine.alarms(), machine.engine.refused())

@@ -88,7 +88,8 @@ impl Engine {
     }
 
     pub fn ticket_state(&self, record: &TicketRecord, now: UtcTime) -> TicketState {
-        let (claims, revoked) = (&record.claims, self.revoked());
+        let claims = &record.claims;
+        let revoked = self.revoked();
         let count = self.fleet.registry.counts().get(&claims.ticket).copied().unwrap_or(0);
         let is_used = claims.once.is_some_and(|once| self.members.used.contains_key(&once));
         match () {
@@ -260,7 +261,9 @@ impl Engine {
         self.members.tickets.scan_at_ms = now.mono_ms + EXPIRY_SCAN_INTERVAL_MS;
         let new = self.expiring(now.wall).filter(|record| !record.is_announced);
         let new: Vec<TicketRecord> = new.map(|record| TicketRecord { is_announced: true, ..record.clone() }).collect();
-        if let Some(text) = self.expiry_warning(now.wall).filter(|_| !new.is_empty()) {
+        if let Some(text) = self.expiry_warning(now.wall)
+            && !new.is_empty()
+        {
             self.emit(EventKind::ExpiresSoon, None, text);
             self.save_tickets(new);
         }

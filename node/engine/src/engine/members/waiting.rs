@@ -22,7 +22,8 @@ impl Engine {
     /// knows and has not enrolled. The latter have no refusal yet, and get no grant after the next key rotation.
     pub fn waiting_machines(&self) -> BTreeMap<PeerId, WaitingMachine> {
         let known = self.fleet().iter().filter(|(_, node)| node.is_known_by_grant).filter_map(|(peer, node)| {
-            let (claims, name) = (node.claims.clone()?, node.status.name.clone());
+            let claims = node.claims.clone()?;
+            let name = node.status.name.clone();
             Some((peer.clone(), WaitingMachine { claims, name, address: node.address, refusal: Refusal::Unknown }))
         });
         known.filter(|(_, machine)| !machine.claims.role.is_operator()).chain(self.members.waiting.clone()).collect()
@@ -56,7 +57,9 @@ impl Engine {
         // The alarm repeats whenever a ticket's number has doubled.
         let count = 1 + waiting.values().filter(|other| other.claims.ticket == machine.claims.ticket).count();
         waiting.insert(peer.clone(), machine);
-        if let Some(text) = self.waiting_warning().filter(|_| count.is_power_of_two()) {
+        if let Some(text) = self.waiting_warning()
+            && count.is_power_of_two()
+        {
             self.emit(EventKind::MachineRefused, Some(peer), text);
         }
     }
@@ -80,7 +83,7 @@ impl Engine {
             // The machine's own word on its terms may be signed with a stolen key.
             let claims = self.tickets().get(&claims.id()).map_or(claims, |record| &record.claims);
             let until = claims.member_for_s.map(|seconds| now.wall.plus_seconds(seconds.into()));
-            let until = until.or(claims.until.filter(|_| !claims.is_over(now.wall)));
+            let until = until.or(if claims.is_over(now.wall) { None } else { claims.until });
             let lasting = TicketClaims { until, member_for_s: None, ..claims.clone() };
             let origin = claims.origin.or((lasting != *claims).then(|| claims.id()));
             self.enrol(peer, TicketClaims { origin, ..lasting }, now);

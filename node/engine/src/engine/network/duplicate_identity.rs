@@ -43,7 +43,10 @@ impl Engine {
             return;
         }
         self.duplicate_seed = Some(DuplicateSeed { location, is_confirmed, seen_ms: now.mono_ms });
-        if let Some(text) = self.duplicate_seed(now).filter(|_| is_confirmed && !was_confirmed) {
+        if is_confirmed
+            && !was_confirmed
+            && let Some(text) = self.duplicate_seed(now)
+        {
             let alarm = self.event(EventKind::Alarm, None, text);
             self.push(Effect::DuplicateSeed { alarm, head: None });
         }

@@ -133,7 +133,7 @@ impl Engine {
             instance: self.instance,
             site: self.config.settings.site.as_ref().map(|site| site_hash(site, &self.config.me)),
             revoked: self.revoked_digest(),
-            name: self.config.settings.name.clone().filter(|_| self.config.is_seed),
+            name: if self.config.is_seed { self.config.settings.name.clone() } else { None },
         })
     }
 
@@ -176,7 +176,9 @@ impl Engine {
 
     /// Handles the hello, the first message of a session.
     fn on_hello(&mut self, peer: &PeerId, hello: Hello, now: Now) {
-        let (instance, revoked, sha256) = (hello.instance, hello.revoked, hello.timestamp_sha256);
+        let instance = hello.instance;
+        let revoked = hello.revoked;
+        let sha256 = hello.timestamp_sha256;
         let head = HeadVersions { root: hello.root_version, timestamp: hello.timestamp_version };
         if let Err(reason) = self.peers.on_hello(peer, hello) {
             self.end_session_with(peer, reason);
@@ -295,7 +297,9 @@ impl Engine {
 
     /// Closes surplus sessions, periodically replaces one neighbour, and connects to a seed if necessary.
     pub(crate) fn maintain_neighbours(&mut self, now: Now) {
-        let (fetch, pushes, turns) = (&self.fetch, &self.pushes, &self.turns);
+        let fetch = &self.fetch;
+        let pushes = &self.pushes;
+        let turns = &self.turns;
         let tie = |peer: &PeerId| match () {
             () if pushes.incoming.has_peer(peer) || turns.is_granted(peer) => SessionUse::Essential,
             () if fetch.has_in_flight(peer) => SessionUse::Busy,
@@ -320,8 +324,9 @@ impl Engine {
         let received = |artifact| self.fetch.view(artifact).map_or(0, |transfer| transfer.counts.received());
         let bytes = self.wanted.awaited().map(received).reduce(u64::saturating_add);
         if bytes.is_none() || bytes != self.awaited_bytes || self.pause_reason().is_some() {
-            (self.awaited_bytes, self.progress_ms, self.seek_at_ms) =
-                (bytes, now.mono_ms, now.mono_ms + STALL_TIMEOUT_MS);
+            self.awaited_bytes = bytes;
+            self.progress_ms = now.mono_ms;
+            self.seek_at_ms = now.mono_ms + STALL_TIMEOUT_MS;
             return false;
         }
         now.mono_ms >= self.seek_at_ms

@@ -211,8 +211,8 @@ impl Engine {
                     assignment => assignment,
                 };
                 let predecessor = self.predecessor_of(subscription, successions);
-                (self.subscriptions[index].assignment, self.subscriptions[index].predecessor) =
-                    (assignment, predecessor);
+                self.subscriptions[index].assignment = assignment;
+                self.subscriptions[index].predecessor = predecessor;
             }
         }
     }
@@ -267,7 +267,8 @@ impl Engine {
             self.effects.extend(subscription.take_effects());
             let installed = subscription.running().map(|running| running.version.clone());
             let SubscriptionSpec { product, channel, directory, .. } = subscription.spec;
-            let (activation, retry_ms) = (subscription.settings.activation, Some(now.mono_ms));
+            let activation = subscription.settings.activation;
+            let retry_ms = Some(now.mono_ms);
             let removal = PendingRemoval { product, channel, installed, activation, retry_ms, reason: None };
             self.assigned.removals.extend(directory.map(|directory| (directory, removal)));
         }
@@ -291,14 +292,16 @@ impl Engine {
                     if !left.is_empty() {
                         text = format!("{text}; what was written there stays in {}", left.join(" and "));
                     }
-                    let (product, version) = (Some(product), Some(version));
+                    let product = Some(product);
+                    let version = Some(version);
                     let event = NodeEvent { kind: EventKind::Removed, product, version, peer: None, text };
                     self.push(Effect::Event(event));
                 }
                 self.reconcile(now);
             }
             Err(reason) => {
-                (removal.reason, removal.retry_ms) = (Some(reason), Some(now.mono_ms + RETRY_DELAY_MS));
+                removal.reason = Some(reason);
+                removal.retry_ms = Some(now.mono_ms + RETRY_DELAY_MS);
                 self.assigned.removals.insert(directory.to_owned(), removal);
             }
         }

@@ -50,10 +50,14 @@ impl Engine {
     /// Drops the brakes that have expired, and applies the others to the catalog.
     pub(crate) fn apply_brakes(&mut self, now: Now) {
         // A machine without a battery-backed clock keeps its brakes until the clock is set.
-        let (is_trusted, own) = (self.clock(now).is_trusted(), self.versions());
+        let is_trusted = self.clock(now).is_trusted();
+        let own = self.versions();
         self.brakes.brakes.retain(|_, (brake, _)| !(is_trusted && brake.is_expired(now.wall)));
         let before = self.brakes.views.take();
-        let Some(view) = self.catalog.view().filter(|_| !self.brakes.brakes.is_empty()) else { return };
+        let Some(view) = self.catalog.view() else { return };
+        if self.brakes.brakes.is_empty() {
+            return;
+        }
         let mut channels = view.channels.clone();
         for (followed, (brake, _)) in &self.brakes.brakes {
             let Some(policy) = channels.get_mut(followed) else { continue };
@@ -76,13 +80,16 @@ impl Engine {
         let Some(brake) = ChannelBrake::open(&signed, &self.config.repository, self.members_keys()) else {
             return false;
         };
-        let (followed, brakes) = ((brake.product.clone(), brake.channel.clone()), &mut self.brakes.brakes);
+        let followed = (brake.product.clone(), brake.channel.clone());
+        let brakes = &mut self.brakes.brakes;
         if brakes.get(&followed).is_some_and(|(known, text)| (known.number, text) >= (brake.number, &signed)) {
             return false;
         }
         brakes.insert(followed.clone(), (brake, signed));
         let oldest = brakes.iter().min_by_key(|(_, (brake, _))| (!brake.is_lifted(), brake.number));
-        if let Some(oldest) = oldest.filter(|_| brakes.len() > MAX_BRAKES).map(|(followed, _)| followed.clone()) {
+        if let Some(oldest) = oldest.map(|(followed, _)| followed.clone())
+            && brakes.len() > MAX_BRAKES
+        {
             brakes.remove(&oldest);
         }
         brakes.contains_key(&followed)
@@ -125,8 +132,10 @@ impl Engine {
 
     /// Has the next brake of a channel signed, if `change` changes it or it is due for renewal. Returns whether it is.
     fn change_brake(&mut self, followed: &ChannelKey, now: Now, change: impl FnOnce(&mut ChannelBrake)) -> bool {
-        let ((product, channel), own) = (followed.clone(), self.versions());
-        let (head, at) = ((own.root, own.timestamp), now.wall);
+        let (product, channel) = followed.clone();
+        let own = self.versions();
+        let head = (own.root, own.timestamp);
+        let at = now.wall;
         let before = self.brakes.brakes.get(followed).map(|(brake, _)| brake.clone());
         let before = before.unwrap_or(ChannelBrake {
             product,
@@ -185,7 +194,8 @@ impl Engine {
 
     /// Lifts the brakes that new metadata has made unnecessary, before an operator can resume their channels.
     pub(crate) fn lift_signed_brakes(&mut self, now: Now) {
-        let braked: Vec<ChannelKey> = self.brakes.brakes.keys().filter(|_| self.config.is_seed).cloned().collect();
+        let braked: Vec<ChannelKey> =
+            if self.config.is_seed { self.brakes.brakes.keys().cloned().collect() } else { Vec::new() };
         for followed in braked {
             self.update_brake(&followed, None, now);
         }
@@ -193,12 +203,14 @@ impl Engine {
 
     /// The change that signs a channel's brake into its policy; `None` if the policy has all of it.
     pub(crate) fn brake_progress(&self, followed: &ChannelKey) -> Option<RolloutProgress> {
-        let (brake, basis) = (self.brake(followed)?, self.catalog.view()?.channels.get(followed)?.clone());
+        let brake = self.brake(followed)?;
+        let basis = self.catalog.view()?.channels.get(followed)?.clone();
         let mut before = (*basis).clone();
         // A halted offer keeps the stages that the clock opened before the halt.
         before.catch_up(brake.pause.as_ref().map_or(brake.at, |pause| pause.since));
         let next = brake.apply(&before);
-        let paused = brake.pause.iter().filter(|_| basis.pause.is_none()).map(|_| "paused".to_owned());
+        let is_paused = brake.pause.is_some() && basis.pause.is_none();
+        let paused = is_paused.then(|| "paused".to_owned()).into_iter();
         let changes = paused.chain(brake.halted.values().map(|reason| format!("halted: {reason}"))).collect();
         (next != before).then_some(RolloutProgress { basis, next, changes })
     }

@@ -146,12 +146,13 @@ impl Engine {
     /// neighbour's ticket gives it no say about.
     pub(crate) fn on_status(&mut self, peer: &PeerId, mut status: NodeStatus, now: Now) {
         if self.fleet.rates.get_mut(peer).is_some_and(|rate| rate.take(1, now.mono_ms)) {
-            let (entitlement, role) = (self.entitlement_of(peer), self.ticket_role(peer));
+            let entitlement = self.entitlement_of(peer);
+            let role = self.ticket_role(peer);
             status
                 .products
                 .retain(|(product, channel), _| !role.is_operator() && entitlement.permits(product, Some(channel)));
-            if let Some(claims) =
-                self.fleet().get(peer).and_then(|node| node.claims.as_ref()).filter(|_| role != TicketRole::Machine)
+            if role != TicketRole::Machine
+                && let Some(claims) = self.fleet().get(peer).and_then(|node| node.claims.as_ref())
             {
                 let given = self.overrides_of(peer).map(|overrides| &overrides.labels);
                 status.labels.retain(|key, value| {
@@ -206,13 +207,18 @@ impl Engine {
     /// Returns the name of a machine that has `proposed` one. The history records every change.
     fn settle_name(&mut self, peer: &PeerId, proposed: Option<&Label>, now: Now) -> Option<Label> {
         let claimed = self.fleet().get(peer)?.claimed_name.clone();
-        if let Some(own) = proposed.filter(|_| *peer == self.config.me) {
+        if *peer == self.config.me
+            && let Some(own) = proposed
+        {
             _ = self.fleet.registry.rename(peer, own);
         }
         let peers = &self.peers;
         let transfer = self.fleet.registry.settle_name(peer, proposed, |other| peers.is_ready(other));
-        let (node, name, id) = (self.fleet().get(peer)?, self.machine_name(peer), peer.short());
-        let (settled, claim) = (node.status.name.clone(), node.claimed_name.clone().filter(|_| claimed.is_none()));
+        let node = self.fleet().get(peer)?;
+        let name = self.machine_name(peer);
+        let id = peer.short();
+        let settled = node.status.name.clone();
+        let claim = if claimed.is_none() { node.claimed_name.clone() } else { None };
         if let Some(claim) = claim {
             let text = format!("{name} ({id}) now calls itself {claim}; `updraft fleet rename` would accept that");
             self.emit(EventKind::MemberRenamed, Some(peer), text);
@@ -240,27 +246,33 @@ impl Engine {
     /// Raises an alarm for a release that `status` newly reports as unhealthy, at most one in `UNHEALTHY_ALARM_INTERVAL_MS`.
     fn emit_unhealthy(&mut self, peer: &PeerId, status: &NodeStatus, now: Now) {
         // This node has its own alarm.
-        for (followed, record) in status.products.iter().filter(|_| *peer != self.config.me).collect::<Vec<_>>() {
-            let Some((fault, version)) = record.unhealthy.as_ref().zip(record.runs.clone()) else { continue };
-            let (product, known) = (followed.0.clone(), self.fleet().get(peer).and_then(|node| node.product(followed)));
-            let releases = self.catalog.view().map_or(&[][..], |view| view.releases_of(&product));
-            if known.is_some_and(|known| known.unhealthy.is_some())
-                || releases.iter().all(|release| release.id.version != version)
-            {
-                continue;
+        if *peer != self.config.me {
+            for (followed, record) in status.products.iter() {
+                let Some((fault, version)) = record.unhealthy.as_ref().zip(record.runs.clone()) else { continue };
+                let product = followed.0.clone();
+                let known = self.fleet().get(peer).and_then(|node| node.product(followed));
+                let releases = self.catalog.view().map_or(&[][..], |view| view.releases_of(&product));
+                if known.is_some_and(|known| known.unhealthy.is_some())
+                    || releases.iter().all(|release| release.id.version != version)
+                {
+                    continue;
+                }
+                let ticket = self.fleet().get(peer).map(TicketKey::of).unwrap_or_default();
+                let alarms = self.fleet.unhealthy.entry((product.clone(), version.clone())).or_default();
+                alarms.retain(|_, at_ms| now.mono_ms < *at_ms + UNHEALTHY_ALARM_INTERVAL_MS);
+                if alarms.len() >= MAX_ALARMING_TICKETS || alarms.contains_key(&ticket) {
+                    continue;
+                }
+                alarms.insert(ticket, now.mono_ms);
+                let name = self.machine_name(peer);
+                let reason = truncate_message(&fault.reason);
+                let text =
+                    format!("{product} on {name}: {reason}; `updraft fleet --state unhealthy` lists all such machines");
+                let product = Some(product);
+                let version = Some(version);
+                let peer = Some(peer.clone());
+                self.push(Effect::Event(NodeEvent { kind: EventKind::Unhealthy, product, version, peer, text }));
             }
-            let ticket = self.fleet().get(peer).map(TicketKey::of).unwrap_or_default();
-            let alarms = self.fleet.unhealthy.entry((product.clone(), version.clone())).or_default();
-            alarms.retain(|_, at_ms| now.mono_ms < *at_ms + UNHEALTHY_ALARM_INTERVAL_MS);
-            if alarms.len() >= MAX_ALARMING_TICKETS || alarms.contains_key(&ticket) {
-                continue;
-            }
-            alarms.insert(ticket, now.mono_ms);
-            let (name, reason) = (self.machine_name(peer), truncate_message(&fault.reason));
-            let text =
-                format!("{product} on {name}: {reason}; `updraft fleet --state unhealthy` lists all such machines");
-            let (product, version, peer) = (Some(product), Some(version), Some(peer.clone()));
-            self.push(Effect::Event(NodeEvent { kind: EventKind::Unhealthy, product, version, peer, text }));
         }
     }
 
@@ -277,7 +289,9 @@ impl Engine {
             "{product} {version} failed on {}, the first machine of its ticket to report this; `updraft fleet --state failed` lists all{detail}",
             self.machine_name(peer)
         );
-        let (product, version, peer) = (Some(product), Some(version), Some(peer.clone()));
+        let product = Some(product);
+        let version = Some(version);
+        let peer = Some(peer.clone());
         self.push(Effect::Event(NodeEvent { kind: EventKind::ReleaseFailed, product, version, peer, text }));
     }
 

@@ -99,7 +99,8 @@ impl Engine {
             installs().filter_map(|install| self.closed_gate(install)).chain(errors).take(MAX_CLOSED_GATES).collect();
         let mut products: BTreeMap<(Product, Channel), ProductRecord> = installs()
             .map(|subscription| {
-                let (spec, (last, results)) = (&subscription.spec, subscription.reported_installs());
+                let spec = &subscription.spec;
+                let (last, results) = subscription.reported_installs();
                 let runs = subscription.running().map(|running| running.version.clone());
                 (
                     (spec.product.clone(), spec.channel.clone()),
@@ -141,8 +142,12 @@ impl Engine {
     /// The closed gate that keeps a subscription from installing the offered release; `None` if that release is
     /// installed or its install has begun.
     fn closed_gate(&self, subscription: &Subscription) -> Option<ClosedGate> {
-        let plan = subscription.plan.as_ref().filter(|_| !subscription.is_switching())?;
-        let (gate, reason, opens_at) = match plan.offered.as_ref().filter(|_| plan.verdict == PlanVerdict::Install) {
+        let plan = subscription.plan.as_ref()?;
+        if subscription.is_switching() {
+            return None;
+        }
+        let to_install = if plan.verdict == PlanVerdict::Install { plan.offered.as_ref() } else { None };
+        let (gate, reason, opens_at) = match to_install {
             Some(release) => match self.storage_error(&release.artifact) {
                 Some(reason) => (GateName::Machine.to_string(), truncate_message(&reason), None),
                 None => (DOWNLOADING.to_owned(), "it is being downloaded".to_owned(), None),
@@ -151,7 +156,8 @@ impl Engine {
                 (gate.name.to_string(), truncate_message(&format!("{}{}", plan.subject(), gate.reason)), gate.opens_at)
             })?,
         };
-        let (product, channel) = (subscription.spec.product.clone(), subscription.spec.channel.clone());
+        let product = subscription.spec.product.clone();
+        let channel = subscription.spec.channel.clone();
         Some(ClosedGate { product, channel, gate, reason, opens_at })
     }
 
@@ -161,7 +167,8 @@ impl Engine {
         for ProductRecord { last, results, .. } in status.products.values_mut() {
             for result in results {
                 let report = last.as_ref().filter(|last| last.number == result.number && last.outcome.is_failure());
-                (result.at, result.reason) = (Some(now.wall), report.map(|last| last.text.as_str().into()));
+                result.at = Some(now.wall);
+                result.reason = report.map(|last| last.text.as_str().into());
             }
             // Only a seed records the time of an install.
             let not_installed = last.take().filter(|last| last.outcome != InstallOutcome::Installed);

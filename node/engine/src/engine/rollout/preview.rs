@@ -37,10 +37,12 @@ impl Engine {
             _ => return (None, Vec::new()),
         };
         let Ok(changed) = policy::apply(view, product, channel, change, now.wall) else { return (None, warnings) };
-        let target = changed.policy.newest_version().filter(|_| matches!(change, ChannelChange::Rollback { .. }));
+        let target =
+            if matches!(change, ChannelChange::Rollback { .. }) { changed.policy.newest_version() } else { None };
         let builds = view.releases_of(product).iter().filter(|release| Some(&release.id.version) == target);
         let missing = builds.filter(|build| !self.has_artifact(&build.artifact)).map(|build| {
-            let (version, platform) = (&build.id.version, &build.id.platform);
+let version = &build.id.version;
+let platform = &build.id.platform;
             format!(
                 "the seed does not have the files of {version} for {platform}; machines can roll back only if they or their peers still have them"
             )
@@ -53,7 +55,7 @@ impl Engine {
     /// Warnings about the labels in the stages of a new release: its `own`, or else the channel's plan. Empty unless this
     /// node is a seed.
     pub fn stage_warnings(&self, followed: &ChannelKey, own: Option<&RolloutSchedule>) -> Vec<String> {
-        let schedule = self.schedule_of(followed, own).filter(|_| self.config.is_seed);
+        let schedule = if self.config.is_seed { self.schedule_of(followed, own) } else { None };
         let targets = schedule.into_iter().flat_map(RolloutSchedule::targets);
         label_warnings(targets.filter_map(StageTarget::selector), self.fleet())
     }

@@ -63,7 +63,10 @@ impl Engine {
     /// The next policy of a channel as of the last [`Engine::count_machines`]; `None` if the results change nothing, or
     /// this node is no seed.
     pub fn rollout_progress(&self, followed: &ChannelKey, now: Now) -> Option<RolloutProgress> {
-        let count = self.fleet_counters().channels.get(followed).filter(|_| self.config.is_seed)?;
+        if !self.config.is_seed {
+            return None;
+        }
+        let count = self.fleet_counters().channels.get(followed)?;
         let rules = count.rules.as_ref()?;
         let lowest_percentile = |index, must_be_connected: bool| {
             if must_be_connected && now.mono_ms.saturating_sub(self.jumped_ms) < RECONNECT_GRACE_MS {
@@ -90,7 +93,7 @@ impl Engine {
         for followed in channels {
             let progress = self.rollout_progress(&followed, now);
             // A signature may wait for the bucket, even if the last request to it succeeded.
-            self.update_brake(&followed, progress.as_ref().filter(|_| self.config.has_bucket), now);
+            self.update_brake(&followed, if self.config.has_bucket { progress.as_ref() } else { None }, now);
             if !may_sign {
                 continue;
             }
@@ -119,7 +122,8 @@ impl Engine {
 
     /// Raises one alarm for each stage that keeps the next one closed for longer than its soak time.
     fn check_stalls(&mut self, channels: &[ChannelKey], now: Now) {
-        let (mut before, mut alarms) = (std::mem::take(&mut self.rollouts.waiting), Vec::new());
+        let mut before = std::mem::take(&mut self.rollouts.waiting);
+        let mut alarms = Vec::new();
         let mut waiting = BTreeMap::new();
         for followed in channels {
             for (index, results) in self.fleet_counters().results(followed, now.wall).enumerate() {
@@ -151,7 +155,9 @@ impl Engine {
         timeout_s: u64,
         now: Now,
     ) -> NodeEvent {
-        let ((product, channel), version, open) = (followed, &results.offer.version, results.open());
+        let (product, channel) = followed;
+        let version = &results.offer.version;
+        let open = results.open();
         let awaited = self
             .shares(followed, index, now)
             .filter(|(_, share)| share.is_reached(open) && !share.progress.has_ended());

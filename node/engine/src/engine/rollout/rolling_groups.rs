@@ -83,7 +83,8 @@ impl Engine {
         };
         let policy = view.channels.get(followed);
         let offer = policy.and_then(|policy| policy.offer(version));
-        let (node, name) = (self.fleet().get(peer), format!("{}:{}", followed.0, followed.1));
+        let node = self.fleet().get(peer);
+        let name = format!("{}:{}", followed.0, followed.1);
         let runs = node.and_then(|node| node.product(followed)).map(|record| record.runs.as_ref());
         if runs == Some(None) {
             // A first install disturbs nothing. Only machines with 0.1.0 request a turn for it.
@@ -100,7 +101,7 @@ impl Engine {
         }
         // The release may not have been the cause, so a machine on which it failed may retry.
         let is_retry = node.zip(offer).is_some_and(|(node, offer)| has_failed(node, followed, offer) == Some(true));
-        let halt = policy.and_then(|policy| policy.halt).filter(|_| !is_retry && !is_recalled);
+        let halt = if !is_retry && !is_recalled { policy.and_then(|policy| policy.halt) } else { None };
         for group in groups(&view, &labels) {
             let mut survey = self.survey(group, followed, version, offer, now);
             if is_recalled {
@@ -149,7 +150,8 @@ impl Engine {
             self.fleet().iter().filter(|(_, node)| group.covers(&node.status.labels) && has_say(node, &followed.0))
         {
             if let Some(has_failed) = offer.and_then(|offer| has_failed(node, followed, offer)) {
-                (survey.failed, survey.ended) = (survey.failed + u64::from(has_failed), survey.ended + 1);
+                survey.failed = survey.failed + u64::from(has_failed);
+                survey.ended = survey.ended + 1;
             }
             let is_unseen = offer.is_some_and(|offer| node.last_seen < offer.since && node.product(followed).is_some());
             let list = match self.presence(peer, node, now.wall) {
@@ -189,10 +191,14 @@ impl Engine {
         unavailable.sort_by_key(|peer| (self.is_connected(peer), self.turns.is_granted(peer), *peer));
         unavailable.dedup();
         unavailable.retain(|peer| *peer != requester);
-        let Some(&first) = unavailable.first().filter(|_| unavailable.len() >= group.at_once as usize) else {
+        let Some(&first) = unavailable.first() else {
             return Ok(());
         };
-        let (name, turn) = (self.machine_name(first), self.turns.granted.get(first));
+        if unavailable.len() < group.at_once as usize {
+            return Ok(());
+        }
+        let name = self.machine_name(first);
+        let turn = self.turns.granted.get(first);
         let advice = format!("; `updraft fleet end-turn {}` at the seed lets others go on", first.short());
         let more = if unavailable.len() > 1 { " and others" } else { "" };
         let state = match turn.map(|turn| format!("{name} ({} {}, since {})", turn.product, turn.version, turn.since)) {

@@ -130,7 +130,8 @@ impl Engine {
             (Some(_), OwnTurn::Granted) | (None, OwnTurn::NotGranted(_)) => None,
             (Some(_), OwnTurn::NotGranted(_)) if now.mono_ms < self.turns.retry_at_ms => None,
             (Some((has_begun, spec, version)), _) => {
-                let (product, channel) = (spec.product.clone(), spec.channel.clone());
+                let product = spec.product.clone();
+                let channel = spec.channel.clone();
                 Some(ControlMessage::AskTurn { product, channel, version: version.clone(), has_begun })
             }
             (None, OwnTurn::Initial) if !self.turns.has_groups => None,
@@ -237,7 +238,8 @@ impl Engine {
         if let Err(reason) = result {
             return self.send_turn(peer, false, truncate_message(&reason), now);
         }
-        let (since, labels) = (before.unwrap_or(now.wall), self.labels_of(peer).cloned().unwrap_or_default());
+        let since = before.unwrap_or(now.wall);
+        let labels = self.labels_of(peer).cloned().unwrap_or_default();
         let turn = TurnRecord { product: followed.0.clone(), version, labels, since, is_missed: false };
         self.turns.granted.insert(peer.clone(), turn);
         self.save_turn(peer);
@@ -247,7 +249,8 @@ impl Engine {
     /// Saves a change to a machine's turn.
     fn save_turn(&mut self, peer: &PeerId) {
         self.turns.sequence += 1;
-        let (turn, number) = (self.turns.granted.get(peer).cloned(), self.turns.sequence);
+        let turn = self.turns.granted.get(peer).cloned();
+        let number = self.turns.sequence;
         self.push(StoreEffect::SaveTurn { peer: peer.clone(), turn, number });
     }
 

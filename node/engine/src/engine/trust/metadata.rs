@@ -101,7 +101,10 @@ impl Engine {
             return Ok(());
         }
         let change = self.catalog.on_file(file, bytes, now.wall)?;
-        if let Some(peer) = peer.filter(|_| *file == MetaFile::Head && change.head_verified.is_none()) {
+        if let Some(peer) = peer
+            && *file == MetaFile::Head
+            && change.head_verified.is_none()
+        {
             // Other peers may have the newer head that they claim.
             self.give_up(file, peer);
             // Without a backoff, the missing file would be requested from a web seed in a tight loop.
@@ -226,10 +229,13 @@ impl Engine {
         let mut stale = self.stale_peers();
         stale.retain(|peer| Some(peer) != from);
         let (chosen, _) = stale.partial_shuffle(&mut self.rng, MAX_HEADS_SENT);
-        let (hint, head) = (self.head_hint(), self.catalog.head().cloned());
+        let hint = self.head_hint();
+        let head = self.catalog.head().cloned();
         let neighbours: Vec<PeerId> = self.peers.sessions().keys().cloned().collect();
         for peer in neighbours {
-            if let Some(head) = head.as_ref().filter(|_| chosen.contains(&peer)) {
+            if let Some(head) = head.as_ref()
+                && chosen.contains(&peer)
+            {
                 self.push(SwarmEffect::Control { peer: peer.clone(), message: ControlMessage::NewHead(head.clone()) });
             }
             self.push(SwarmEffect::Control { peer, message: hint.clone() });
@@ -249,7 +255,8 @@ impl Engine {
 
     /// The message that announces this node's root and head versions.
     pub(crate) fn head_hint(&self) -> ControlMessage {
-        let (root_version, timestamp_version) = (self.catalog.root_version(), self.catalog.timestamp_version());
+        let root_version = self.catalog.root_version();
+        let timestamp_version = self.catalog.timestamp_version();
         ControlMessage::Head { root_version, timestamp_version, timestamp_sha256: self.catalog.timestamp_sha256() }
     }
 

@@ -198,13 +198,15 @@ impl Engine {
     /// their sessions. A seed does not know what was signed meanwhile, so it syncs with its peers before it signs, as
     /// at a start.
     fn wake_up(&mut self, now: Now) {
-        (self.woke_ms, self.is_synced) = (now.mono_ms, false);
+        self.woke_ms = now.mono_ms;
+        self.is_synced = false;
         self.poll_web_seeds_now(now);
         for peer in self.peers.ready() {
             self.push(SwarmEffect::Disconnect { peer });
         }
         if self.config.is_seed && self.startup_sync.is_done() {
-            let (known, own) = (self.peers.seen_peers(), self.versions());
+            let known = self.peers.seen_peers();
+            let own = self.versions();
             self.startup_sync = StartupSync::start(known.iter(), own, self.config.adopt_wait_ms, now.mono_ms);
             self.distrust_revoked();
         }
@@ -249,7 +251,8 @@ impl Engine {
             }
             Some(SyncOutcome::Adopted) => (EventKind::HeadAdopted, "adopted the newest head of the peers".to_owned()),
             Some(SyncOutcome::Withheld(claimed)) => {
-                let (head, root) = (claimed.timestamp, claimed.root);
+                let head = claimed.timestamp;
+                let root = claimed.root;
                 let text = format!("peers claim head {head} (root {root}), and none of them delivered it");
                 (EventKind::HeadWithheld, text)
             }

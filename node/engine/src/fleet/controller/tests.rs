@@ -46,7 +46,8 @@ struct TestFleet {
 
 impl TestFleet {
     fn new(lab: usize, shop: usize) -> Self {
-        let (now, policy) = (UtcTime::from_unix(1_800_000_000), new_channel(&app().0, &app().1));
+        let now = UtcTime::from_unix(1_800_000_000);
+        let policy = new_channel(&app().0, &app().1);
         let mut fleet = Self {
             policy,
             releases: Vec::new(),
@@ -64,7 +65,8 @@ impl TestFleet {
     fn join(&mut self, ring: &str) -> usize {
         let record = ProductRecord { runs: Some(v(0)), ..ProductRecord::default() };
         let labels = parse_label(&format!("ring={ring}")).into_iter().collect();
-        let (platform, products) = (Some(Platform::any()), [(app(), record)].into());
+        let platform = Some(Platform::any());
+        let products = [(app(), record)].into();
         self.machines
             .push((NodeStatus { labels, platform, products, ..NodeStatus::default() }, MachinePresence::Connected));
         self.send(self.machines.len() - 1);
@@ -109,7 +111,8 @@ impl TestFleet {
     }
 
     fn count(&self) -> (ChannelCount, Vec<Vec<(bool, u16)>>) {
-        let (rules, followed) = (ChannelRules::new(&self.releases, &app().1, Arc::new(self.policy.clone())), app());
+        let rules = ChannelRules::new(&self.releases, &app().1, Arc::new(self.policy.clone()));
+        let followed = app();
         let mut offers = vec![OfferTally::default(); self.policy.offers.len()];
         let mut percentiles = vec![Vec::new(); offers.len()];
         for ((peer, node), (_, presence)) in self.registry.nodes().iter().zip(&self.machines) {
@@ -147,7 +150,8 @@ impl TestFleet {
     /// The condition of the newest offer, after all progress.
     fn condition(&mut self) -> OfferCondition {
         self.wait(0);
-        let (count, offer) = (self.count().0, self.policy.offers.last().expect("an offer"));
+        let count = self.count().0;
+        let offer = self.policy.offers.last().expect("an offer");
         OfferResults { policy: &self.policy, offer, tally: count.offers.last().expect("a tally"), now: self.now }
             .condition()
     }
@@ -302,7 +306,8 @@ fn a_first_percentage_is_widened_to_a_connected_machine_and_a_first_label_is_not
 fn a_later_stage_passes_without_machines_and_held_or_gone_ones_are_none() {
     let mut fleet = TestFleet::new(1, 1);
     let [held, gone] = ["office", "office"].map(|ring| fleet.join(ring));
-    let ((product, channel), gate) = (app(), "hold".to_owned());
+    let (product, channel) = app();
+    let gate = "hold".to_owned();
     fleet.machines[held].0.closed.push(ClosedGate { product, channel, gate, reason: String::new(), opens_at: None });
     fleet.send(held);
     fleet.publish(1, "ring=lab@now,ring=office@now,100@now");

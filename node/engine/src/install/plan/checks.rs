@@ -64,7 +64,10 @@ impl Planner<'_> {
         } else {
             // With approval, the publisher has no say in the pace.
             let may_hurry = candidate.offer.is_some() && self.policy.is_some_and(|policy| !policy.needs_approval);
-            let target = candidate.target.filter(|_| name == GateName::Window && may_hurry)?;
+            if name != GateName::Window || !may_hurry {
+                return None;
+            }
+            let target = candidate.target?;
             // A critical fix stays urgent when a newer release supersedes it.
             let mut fixes = std::iter::once(target).chain(self.builds_before(&target.id.version));
             let critical = fixes.find(|release| release.critical && !self.is_yanked(&release.id.version));
@@ -86,8 +89,10 @@ impl Planner<'_> {
 
     /// Checks one condition, whatever the cause. Returns `None` if the gate is open.
     fn check(&self, name: GateName, view: &CatalogView, candidate: &Candidate<'_>) -> Option<Closure> {
-        let (input, version) = (self.input, candidate.version);
-        let (product, channel) = (input.product, input.channel);
+        let input = self.input;
+        let version = candidate.version;
+        let product = input.product;
+        let channel = input.channel;
         let reason = match name {
             GateName::Channel if self.policy.is_none() => GateReason::NoChannel(product.clone(), channel.clone()),
             GateName::Channel if version.is_none() => GateReason::NoOffer(channel.clone()),
@@ -156,7 +161,7 @@ impl Planner<'_> {
         let release = candidate.target?;
         let failure = self.quarantine_of(&release.artifact).filter(|failure| failure.until.is_some() || is_halted)?;
         let reason = GateReason::Failed(release.id.clone(), failure.reason.to_owned());
-        Some((reason, failure.until.filter(|_| !is_halted)))
+        Some((reason, if is_halted { None } else { failure.until }))
     }
 
     fn check_holds(&self, candidate: &Candidate<'_>) -> Option<GateReason> {
@@ -167,7 +172,10 @@ impl Planner<'_> {
             reason: reason.clone(),
         };
         let of_version = |release: &Arc<Release>| {
-            let reason = input.holds?.of_version(&release.id.version).filter(|_| input.request.is_none())?;
+            let reason = input.holds?.of_version(&release.id.version)?;
+            if input.request.is_some() {
+                return None;
+            }
             Some(held(input.product, Some(release.id.version.clone()), reason))
         };
         let own = input.holds.and_then(|holds| holds.everything.as_ref()).map(|why| held(input.product, None, why));
@@ -177,7 +185,9 @@ impl Planner<'_> {
 
     /// A node that steps over another release waits for its stage of the target.
     fn check_rollout(&self, policy: &ChannelPolicy, candidate: &Candidate<'_>) -> Option<Closure> {
-        let (input, offer, target) = (self.input, candidate.offer?, candidate.target?);
+        let input = self.input;
+        let offer = candidate.offer?;
+        let target = candidate.target?;
         let percentile = input.node_id.map_or(PERCENTILE_STEPS - 1, |id| percentile_of(&target.artifact, id));
         let opens_at = match policy.opening(offer, percentile, input.labels, self.now) {
             RolloutOpening::Now => return None,

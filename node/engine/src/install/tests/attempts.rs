@@ -305,7 +305,8 @@ fn what_a_check_says_again_and_again_is_told_once() {
 #[test]
 fn the_same_files_under_the_next_version_are_left_for_the_version_before() {
     let mut world = with_one_installed();
-    let (before, mut renamed) = (world.installed.clone().expect("1.1.0"), (*release(1)).clone());
+    let before = world.installed.clone().expect("1.1.0");
+    let mut renamed = (*release(1)).clone();
     renamed.id.version = Version::new(1, 2, 0);
     world.begin(&Arc::new(renamed.clone()), "renamed".to_owned());
     world.subscription.artifact_complete(&renamed.artifact);

@@ -17,7 +17,8 @@ fn inspected(world: &mut World, found: TreeInspection) {
 #[test]
 fn a_damaged_release_is_repaired_where_it_is() {
     let mut world = with_one_installed();
-    let (first, previous) = (world.installed.clone().expect("installed"), world.previous.clone());
+    let first = world.installed.clone().expect("installed");
+    let previous = world.previous.clone();
     inspected(&mut world, found(None));
     assert!(world.subscription.damage().is_none());
     inspected(&mut world, found(Some("missing: bin/app")));

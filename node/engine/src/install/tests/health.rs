@@ -95,7 +95,8 @@ impl SteppedService {
             Effect::Install { effect, .. } => effect,
             Effect::Journal(entry) => {
                 if let Some((installed, previous)) = entry.outcome.clone().and_then(|outcome| outcome.installed) {
-                    (self.stored.installed, self.stored.previous) = (Some(installed), previous);
+                    self.stored.installed = Some(installed);
+                    self.stored.previous = previous;
                 }
                 self.stored.journal = Some(*entry);
                 return None;
@@ -219,7 +220,8 @@ fn an_irreversible_release_that_fails_stays_until_a_person_forces_the_rollback()
         assert_eq!((service.run(30), service.shown()), (vec![], (Some(1), InstallState::Unhealthy)));
         service.restart();
     }
-    let (now, options) = (service.now(), RollbackOptions { force: true, ..RollbackOptions::default() });
+    let now = service.now();
+    let options = RollbackOptions { force: true, ..RollbackOptions::default() };
     let forced =
         with_context(now, |context| service.subscription.request_rollback((1, "t".to_owned()), &options, &[], context));
     assert_eq!(forced, Ok(()));
@@ -258,8 +260,8 @@ fn a_new_updraft_must_reach_a_node_only_if_the_old_one_did() {
         service.subscription.staged(&transaction, Ok(None), service.now_ms);
         service.subscription.switch_when_cleared(None, service.now());
         service.run(1);
-        (service.stored.settings, service.stored.disk.started_this_node) =
-            (service.subscription.settings.clone(), true);
+        service.stored.settings = service.subscription.settings.clone();
+        service.stored.disk.started_this_node = true;
         service.restart();
         service.subscription.has_neighbour = has_neighbour;
         service.run(30);

@@ -57,7 +57,8 @@ fn plan(subscription: &mut Subscription, turn: &Result<(), String>, now: Now) ->
 
 /// The program says no at the time 1, and may say until when.
 fn refuse(subscription: &mut Subscription, until: Option<u32>) {
-    let (since, until) = (at(1).wall, until.map(|until| at(until).wall));
+    let since = at(1).wall;
+    let until = until.map(|until| at(until).wall);
     subscription.hook_ended(
         "t1",
         Err(HookDeferral { reason: "it ended with status 75".to_owned(), since, until }),

@@ -110,7 +110,8 @@ fn a_probation_may_be_left_for_any_kept_release_and_for_what_ran_if_that_is_gone
     for is_gone in [false, true] {
         let mut world = with_one_installed();
         world.run_until_idle(Answer::Good);
-        let (first, second) = (world.previous.clone().expect("1.1.0"), world.installed.clone().expect("1.2.0"));
+        let first = world.previous.clone().expect("1.1.0");
+        let second = world.installed.clone().expect("1.2.0");
         world.newest = 3;
         reach(&mut world, InstallState::Probation);
         world.open.clear();

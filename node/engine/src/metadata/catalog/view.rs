@@ -31,7 +31,8 @@ pub struct DownloadTarget {
 
 impl From<&Release> for DownloadTarget {
     fn from(release: &Release) -> Self {
-        let (sha256, length) = (release.artifact, release.length);
+        let sha256 = release.artifact;
+        let length = release.length;
         Self { path: release.path.clone(), sha256, length, manifest: release.manifest }
     }
 }
@@ -264,7 +265,8 @@ pub(super) fn encode_head(view: &CatalogView) -> Option<Vec<u8>> {
     names.sort_by_key(|name| (*name != RoleName::channels(), *name == top));
     for name in names {
         if let Some(role) = view.trusted.role(&name) {
-            let (version, bytes) = (role.version, role.bytes().to_vec());
+            let version = role.version;
+            let bytes = role.bytes().to_vec();
             let is_policy = name == RoleName::channels();
             inlines.push(InlineFile::Role { name, version, bytes });
             if is_policy {

@@ -40,7 +40,8 @@ fn a_fleet_that_knows_only_the_seed_is_a_random_graph_within_seconds() {
     assert!(fleet.degrees()[0] >= 5, "{}", shape(&fleet));
     assert_eq!(spread(&fleet.graph(), 1).1, 32, "without the seed: {}", shape(&fleet));
     fleet.run_until(30_000);
-    let (degrees, (hops, _)) = (fleet.degrees(), spread(&fleet.graph(), 1));
+    let degrees = fleet.degrees();
+    let (hops, _) = spread(&fleet.graph(), 1);
     assert!(degrees[0] >= 10 && degrees[31] <= 16 && hops <= 3, "{}", shape(&fleet));
     let dials = fleet.seed_dials.len();
     fleet.run_until(240_000);
@@ -106,7 +107,8 @@ fn a_seed_that_comes_back_is_not_dialled_by_everybody_at_once() {
 fn a_partition_heals() {
     let mut fleet = OverlayModel::joining(60, 0, 5);
     fleet.run_until(30_000);
-    let (one, other) = (1..31, 31..61);
+    let one = 1..31;
+    let other = 31..61;
     fleet.split_at = Some(31);
     fleet.stop(0);
     for node in one.clone() {

@@ -183,7 +183,8 @@ fn an_introduction_leads_to_two_addresses_at_most_and_to_private_ones_only_from_
     let mut peers = joined();
     peers.set_own_ips(&BTreeSet::from(["10.1.2.3".parse().expect("an address")]));
     ready(&mut peers, 2, "/ip4/192.0.2.2/tcp/4880");
-    let (near, far) = ("/ip4/10.1.2.9/tcp/1", "/ip4/10.9.2.9/tcp/1");
+    let near = "/ip4/10.1.2.9/tcp/1";
+    let far = "/ip4/10.9.2.9/tcp/1";
     let refused =
         [far, "/ip4/127.0.0.1/tcp/22", "/ip6/fe80::1/tcp/1", "/dns4/localhost/tcp/1", "/dns/example.org/tcp/1"];
     assert_eq!(meet(&mut peers, 1, 10, &refused, 0), None);
@@ -199,7 +200,8 @@ fn an_introduction_leads_to_two_addresses_at_most_and_to_private_ones_only_from_
 #[test]
 fn a_malicious_neighbour_cannot_aim_nodes_at_a_third_party() {
     let mut peers = joined();
-    let (mut dials, mut now_ms) = (0, 0);
+    let mut dials = 0;
+    let mut now_ms = 0;
     for number in 0..3_000_u32 {
         let invented = PeerId::from_bytes(&[&[9_u8][..], &number.to_be_bytes()].concat()).expect("in bounds");
         let victim = format!("/ip4/203.0.113.9/tcp/{}", number % 1_000);
@@ -254,7 +256,8 @@ fn unsolicited_hole_punches_do_not_fill_a_node() {
 #[test]
 fn false_introductions_of_one_member_displace_none_of_another() {
     let mut peers = joined();
-    let (hostile, honest) = (2, 3);
+    let hostile = 2;
+    let honest = 3;
     ready(&mut peers, hostile, "/ip4/192.0.2.2/tcp/4880");
     ready(&mut peers, honest, "/ip4/192.0.2.3/tcp/4880");
     let followed = (10..100).filter(|n| meet(&mut peers, hostile, *n, &[ONE], 0).is_some());

@@ -106,7 +106,8 @@ fn a_forwarded_port_makes_a_machine_open_if_its_router_has_a_public_address() {
     let mut peers = joined();
     ready(&mut peers, 3, "/ip4/192.0.2.3/tcp/1");
     seen(&mut peers, 3, "/ip4/198.51.100.7/tcp/50000");
-    let (outer, other) = ("/ip4/198.51.100.7/tcp/4880", "/ip4/198.51.100.7/tcp/14880");
+    let outer = "/ip4/198.51.100.7/tcp/4880";
+    let other = "/ip4/198.51.100.7/tcp/14880";
     assert_eq!(forwarded(&mut peers, outer), [(outer.to_owned(), true)]);
     assert_eq!(peers.reachability().0, Reachability::Open);
     assert_eq!(forwarded(&mut peers, outer), [], "the lease was renewed");
@@ -121,7 +122,8 @@ fn a_forwarded_port_makes_a_machine_open_if_its_router_has_a_public_address() {
 
 #[test]
 fn a_malicious_router_cannot_direct_peers_at_a_victim() {
-    let (victim, outer) = ("/ip4/203.0.113.66/tcp/443", "/ip4/198.51.100.7/tcp/4880");
+    let victim = "/ip4/203.0.113.66/tcp/443";
+    let outer = "/ip4/198.51.100.7/tcp/4880";
     // This node is a seed, so peers trust the addresses that it advertises.
     let mut seed = peers();
     assert_eq!(forwarded(&mut seed, victim), []);
@@ -154,7 +156,8 @@ fn peers_that_did_not_answer_are_dialled_again_once_the_router_forwards_a_port()
 fn the_names_of_sites_count_more_than_addresses() {
     let mut peers = peers();
     peers.set_own_ips(&BTreeSet::from(["10.0.1.2".parse().expect("an address")]));
-    let (beside, far) = ("/ip4/10.0.2.2/tcp/4880", "/ip4/198.51.100.7/tcp/4880");
+    let beside = "/ip4/10.0.2.2/tcp/4880";
+    let far = "/ip4/198.51.100.7/tcp/4880";
     let neighbours = [(beside, None), (far, None), (beside, Some("b")), (far, Some("a"))];
     for (n, (address, site)) in (1..).zip(neighbours) {
         peers.connected(&peer(n), address.to_owned(), true, member(), 0);

@@ -20,7 +20,8 @@ const MAX_WAITING: usize = 16;
 
 /// Checks that a new build can still be approved on each channel that it is signed for.
 pub(crate) fn check_build(view: &CatalogView, release: &Release) -> Result<(), String> {
-    let (product, version) = (&release.id.product, &release.id.version);
+    let product = &release.id.product;
+    let version = &release.id.version;
     for channel in &release.channels {
         let Some(policy) = view.policy(product, channel)?.filter(|policy| policy.needs_approval) else { continue };
         if policy.newest_version() >= Some(version)
@@ -88,10 +89,12 @@ impl PolicyEditor<'_> {
     /// Reports the `builds` that the offer of `version` approves. Yanks the older releases that wait, because machines
     /// could install one as a step.
     pub(super) fn approve(&mut self, version: &Version, builds: &[Arc<Release>]) {
-        for build in builds.iter().filter(|_| self.policy.needs_approval) {
-            self.changes.push(format!("approved {}, sha256 {}", build.id, build.artifact));
-            if build.critical {
-                self.warnings.push(crate::legacy::critical_warning(&build.id));
+        if self.policy.needs_approval {
+            for build in builds.iter() {
+                self.changes.push(format!("approved {}, sha256 {}", build.id, build.artifact));
+                if build.critical {
+                    self.warnings.push(crate::legacy::critical_warning(&build.id));
+                }
             }
         }
         let skipped: Vec<Version> = self.policy.awaiting_approval().filter(|older| *older < version).cloned().collect();

@@ -20,7 +20,8 @@ pub(super) fn default_assignment(product: &Product, channel: &Channel) -> BTreeS
 /// The products that `product` replaces: those that it names, and those that they replaced. A machine that was off may
 /// still have the oldest.
 pub(crate) fn replaced(product: &Product, instead_of: impl Fn(&Product) -> BTreeSet<Product>) -> BTreeSet<Product> {
-    let (mut replaced, mut names) = (BTreeSet::new(), vec![product.clone()]);
+    let mut replaced = BTreeSet::new();
+    let mut names = vec![product.clone()];
     while let Some(name) = names.pop() {
         names.extend(instead_of(&name).into_iter().filter(|old| old != product && replaced.insert(old.clone())));
     }
@@ -33,7 +34,9 @@ impl PolicyEditor<'_> {
         to: &BTreeSet<MachineSelector>,
         instead_of: &BTreeSet<Product>,
     ) -> Result<(), CommandRefusal> {
-        let (product, channel, view) = (self.product, self.channel, self.view);
+        let product = self.product;
+        let channel = self.channel;
+        let view = self.view;
         let replaced_by = |name: &Product| -> BTreeSet<Product> {
             view.channels_of(name).flat_map(|(_, policy)| policy.instead_of.iter().cloned()).collect()
         };
@@ -60,8 +63,11 @@ impl PolicyEditor<'_> {
 
     /// Removes selectors from the assignment. It does not subtract machines from another selector.
     pub(super) fn unassign(&mut self, from: &BTreeSet<MachineSelector>) -> Result<(), CommandRefusal> {
-        let (name, assigned) = (self.name(), comma_list(&self.policy.assigned_to));
-        if let Some(selector) = from.first().filter(|_| self.policy.assigned_to.is_disjoint(from)) {
+        let name = self.name();
+        let assigned = comma_list(&self.policy.assigned_to);
+        if let Some(selector) = from.first()
+            && self.policy.assigned_to.is_disjoint(from)
+        {
             let is_for_all = self.policy.assigned_to.contains(&MachineSelector::all()) && !selector.is_compound();
             let advice = format!(
                 "; to leave those machines out, run `updraft assign {name} --to 'all except {selector}'`, and then `updraft unassign {name} --all`"

@@ -42,7 +42,7 @@ pub fn add_offer(
     now: UtcTime,
 ) -> Result<(), InvalidSchedule> {
     // The first release has nothing to protect.
-    let plan = policy.plan.as_ref().filter(|_| !policy.offers.is_empty());
+    let plan = if policy.offers.is_empty() { None } else { policy.plan.as_ref() };
     let start = policy.stage_clock(now);
     let offer = match own.or(plan) {
         Some(schedule) => Offer::new(version.clone(), schedule.resolve(now)?, start),
@@ -129,7 +129,8 @@ pub(crate) fn trim(
     }
     // Nobody can install a retired version. One above the newest offer stays yanked: a late job could publish it again.
     // A recall stays as long as the channel remembers the offer: a machine that was off may still run that release.
-    let (listed, newest) = (view.listed_versions(product), policy.newest_version().cloned());
+    let listed = view.listed_versions(product);
+    let newest = policy.newest_version().cloned();
     let is_recalled = |version: &Version| policy.recalled.contains(version) && policy.past.contains_key(version);
     policy.yanked.retain(|version| listed.contains(version) || Some(version) > newest.as_ref() || is_recalled(version));
     policy.recalled.retain(|version| policy.yanked.contains(version));
@@ -143,7 +144,7 @@ pub(crate) fn trim(
             continue;
         }
         let under_way = || policy.offers.iter().rev().skip(1).rev().find(|offer| !policy.is_good(offer, now));
-        let oldest = || policy.offers.first().filter(|_| is_long);
+        let oldest = || if is_long { policy.offers.first() } else { None };
         if let Some(offer) = superseded(policy, now, |_| false).or_else(under_way).or_else(oldest).cloned() {
             drop_offers(policy, now, |other| *other == offer);
         } else if let Some(version) = old_yank {
@@ -204,7 +205,9 @@ impl PolicyEditor<'_> {
                 return Err(format!("{version} is not the channel's release; add --release {version}").into());
             }
         }
-        if let Some(offer) = self.policy.offers.last_mut().filter(|_| downgrade.is_some()) {
+        if downgrade.is_some()
+            && let Some(offer) = self.policy.offers.last_mut()
+        {
             offer.allows_downgrade = downgrade_to.is_some();
         }
         self.report("downgrade allowed to", |policy| {
@@ -229,7 +232,8 @@ impl PolicyEditor<'_> {
     fn restage(&mut self, version: Option<&Version>, schedule: &RolloutSchedule) -> Result<(), CommandRefusal> {
         let index = self.index_of(version)?;
         let stages = schedule.resolve(self.now).map_err(|error| format!("the rollout: {error}"))?;
-        let (before, start) = (self.policy.offers[index].clone(), self.policy.stage_clock(self.now));
+        let before = self.policy.offers[index].clone();
+        let start = self.policy.stage_clock(self.now);
         if before.stages == stages && before.open == stages.len() {
             return Ok(());
         }
@@ -248,7 +252,9 @@ impl PolicyEditor<'_> {
 
     /// Opens the next stage of an offer now, whatever its results are.
     pub(super) fn advance(&mut self, version: Option<&Version>) -> Result<(), CommandRefusal> {
-        let (index, name, now) = (self.index_of(version)?, self.name(), self.policy.stage_clock(self.now));
+        let index = self.index_of(version)?;
+        let name = self.name();
+        let now = self.policy.stage_clock(self.now);
         let version = self.policy.offers[index].version.clone();
         self.permitted(&version)?;
         let offer = &mut self.policy.offers[index];
@@ -266,7 +272,8 @@ impl PolicyEditor<'_> {
 
     /// Reports who gets an offer when, and what keeps machines from it.
     pub(super) fn report_stages(&mut self, index: usize) {
-        let (offer, name) = (&self.policy.offers[index], self.name());
+        let offer = &self.policy.offers[index];
+        let name = self.name();
         let version = &offer.version;
         self.changes.push(format!("{version} goes to {}", rollout_text(&self.policy, offer, self.now)));
         if offer.stages.last().is_none_or(|last| last.to != StageTarget::EVERYBODY) {

@@ -58,7 +58,8 @@ impl PolicyEditor<'_> {
 
     /// Recalls every version above `to`, or above the last known good release. Ends a pause.
     pub(super) fn roll_back(&mut self, to: Option<&Version>) -> Result<(), CommandRefusal> {
-        let (name, product) = (self.name(), self.product);
+        let name = self.name();
+        let product = self.product;
         let newest = self.policy.offers[self.index_of(None)?].version.clone();
         let is_repeated = self.policy.is_rolled_back() && to.is_none_or(|to| *to == newest);
         let target = match to.or(self.policy.rollback_target(self.now)).cloned() {

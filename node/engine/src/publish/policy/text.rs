@@ -28,7 +28,8 @@ pub fn target_text(target: &StageTarget) -> String {
 
 /// Describes who may install an offer when, as seen at `now`.
 pub fn rollout_text(policy: &ChannelPolicy, offer: &Offer, now: UtcTime) -> String {
-    let (open, percent) = (policy.open_stages(offer, now), policy.percent_at(offer, now));
+    let open = policy.open_stages(offer, now);
+    let percent = policy.percent_at(offer, now);
     let stages = offer.stages.iter().enumerate().filter(|(index, stage)| match stage.to {
         _ if *index >= open => percent < 100,
         StageTarget::Percent(own) => own == percent,
@@ -36,7 +37,8 @@ pub fn rollout_text(policy: &ChannelPolicy, offer: &Offer, now: UtcTime) -> Stri
     });
     let texts = stages.map(|(index, stage)| {
         let after = if policy.advances_by_clock() || index == 0 { "later" } else { "after the first success there" };
-        let when = match (policy.due_at(offer, index).filter(|_| policy.pause.is_none()), stage.not_before) {
+        let due_at = if policy.pause.is_none() { policy.due_at(offer, index) } else { None };
+        let when = match (due_at, stage.not_before) {
             _ if index < open => "now".to_owned(),
             (Some(at), _) => format!("from {at}"),
             (None, Some(at)) => format!("{after}, not before {at}"),

@@ -73,7 +73,8 @@ impl PieceScheduler {
     fn on_stored(&mut self, peer: &PeerId, digest: Digest, block: BlockRange, now_ms: u64, outcome: &mut FetchOutcome) {
         let Some(transfer) = self.transfers.get_mut(&digest) else { return };
         let class = self.links.get(peer).map(|link| link.class).unwrap_or_default();
-        let (redundant, handle) = (transfer.on_block_stored(peer, block, class, now_ms), transfer.handle);
+        let redundant = transfer.on_block_stored(peer, block, class, now_ms);
+        let handle = transfer.handle;
         outcome.effects.extend(redundant.into_iter().map(|other| SwarmEffect::Cancel { peer: other, handle, block }));
         let is_verified = transfer.manifest.piece_at(block.offset).is_some_and(|piece| transfer.have.get(piece.get()));
         if is_verified && let Some(link) = self.links.get_mut(peer) {

@@ -125,8 +125,11 @@ impl SiteLocality {
         // Add jitter, so that the nodes of a site do not all time out at once.
         let timeout_ms = Tuning::STALL_TIMEOUT_MS + u64::from(self.site_fetches.rank()) % Tuning::STALL_TIMEOUT_MS;
         if is_mixed && !self.is_mixed {
-            (self.near_ms, self.any_ms, self.mixed_ms) = (now_ms, now_ms, now_ms);
-            (self.near_pieces, self.site_is_slow) = (0, false);
+            self.near_ms = now_ms;
+            self.any_ms = now_ms;
+            self.mixed_ms = now_ms;
+            self.near_pieces = 0;
+            self.site_is_slow = false;
             self.probe = RateProbe { is_due: false, next_ms: now_ms + timeout_ms, interval_ms: timeout_ms };
         }
         self.is_mixed = is_mixed;

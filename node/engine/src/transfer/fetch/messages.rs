@@ -74,7 +74,8 @@ impl PieceScheduler {
         let Some(transfer) = self.transfers.get_mut(&artifact) else { return };
         // The shell counts the blocks that it expects in a session.
         for block in transfer.forget(peer) {
-            let (peer, handle) = (peer.clone(), transfer.handle);
+            let peer = peer.clone();
+            let handle = transfer.handle;
             outcome.effects.push(SwarmEffect::Cancel { peer, handle, block });
         }
         for block in self.uploads.blocks_of(peer, &artifact) {
@@ -99,7 +100,8 @@ impl PieceScheduler {
         let backoff_ms = u64::from(retry_after_ms).clamp(min_ms, Tuning::MAX_TIMEOUT_MS);
         // As in `on_forget`: the shell must stop expecting the refused block.
         if transfer.on_block_refused(peer, block, now_ms + backoff_ms) {
-            let (peer, handle) = (peer.clone(), transfer.handle);
+            let peer = peer.clone();
+            let handle = transfer.handle;
             outcome.effects.push(SwarmEffect::Cancel { peer, handle, block });
         }
     }
@@ -139,7 +141,8 @@ impl PieceScheduler {
     fn inherit_isolation(&mut self, peer: &PeerId, artifact: &Digest) {
         let seedings = self.transfers.values().filter_map(|transfer| transfer.super_seeding.as_ref());
         let last = seedings.filter_map(|super_seeding| super_seeding.reach_of(peer)).max();
-        let transfer = self.transfers.get_mut(artifact).filter(|_| last.is_some_and(|(_, only_here)| only_here));
+        let transfer =
+            if last.is_some_and(|(_, only_here)| only_here) { self.transfers.get_mut(artifact) } else { None };
         if let Some(super_seeding) = transfer.and_then(|transfer| transfer.super_seeding.as_mut()) {
             super_seeding.mark_isolated(peer);
         }

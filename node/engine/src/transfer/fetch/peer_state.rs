@@ -111,7 +111,8 @@ impl PeerState {
     /// so have a joint request window. Neighbours that timed out without ever sending do not count, or they would block
     /// requests to the others.
     pub(super) fn link_has_capacity<'a>(behind_link: impl Iterator<Item = &'a Self>) -> bool {
-        let (mut open, mut capacity) = (0, 0);
+        let mut open = 0;
+        let mut capacity = 0;
         for peer in behind_link.filter(|peer| peer.has_responded() || !peer.is_unresponsive) {
             open += peer.outstanding_bytes;
             capacity += peer.pipe_bytes();
@@ -121,7 +122,8 @@ impl PeerState {
 
     /// The size of the next block to request from the neighbour, in 16 KiB leaves of the hash tree.
     pub(super) fn block_leaves(&self) -> usize {
-        let (leaf, max) = (u64::from(LEAF_BYTES), u64::from(MAX_BLOCK_BYTES));
+        let leaf = u64::from(LEAF_BYTES);
+        let max = u64::from(MAX_BLOCK_BYTES);
         let bytes = self.rate.bytes_per_second() * Tuning::BLOCK_MS / 1_000;
         let bytes = if self.class.is_web_seed { max } else { bytes.clamp(2 * leaf, max) };
         usize::try_from(bytes / leaf).expect("a block has few leaves")

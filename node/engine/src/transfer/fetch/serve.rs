@@ -56,7 +56,8 @@ impl PieceScheduler {
     /// paused is skipped, so that it uses other sources.
     pub(super) fn reveal(&mut self, artifact: &Digest, now_ms: u64, outcome: &mut FetchOutcome) {
         let uplink = self.uplink(now_ms);
-        let (is_paused, links) = (self.limiter.caps.upload_bytes_per_second == Some(0), &self.links);
+        let is_paused = self.limiter.caps.upload_bytes_per_second == Some(0);
+        let links = &self.links;
         let is_served = |peer: &PeerId| !is_paused || links.get(peer).is_some_and(|link| link.lan_exempt);
         let Some(transfer) = self.transfers.get_mut(artifact) else { return };
         let handle = transfer.handle;

@@ -167,7 +167,8 @@ impl SuperSeeding {
         if !std::mem::take(&mut recipient.wants) {
             return;
         }
-        let (open, due) = (std::mem::take(&mut recipient.open), std::mem::take(&mut recipient.due));
+        let open = std::mem::take(&mut recipient.open);
+        let due = std::mem::take(&mut recipient.due);
         let unconfirmed = std::mem::take(&mut recipient.unconfirmed);
         self.wanting -= 1;
         self.open -= open.len() as u64;
@@ -288,7 +289,8 @@ impl SuperSeeding {
         if self.serves_all || self.is_idle() || self.is_exhausted {
             return made;
         }
-        let (max, each) = (Self::max_open(context), self.fair_share(context));
+        let max = Self::max_open(context);
+        let each = self.fair_share(context);
         // Reveals to slow neighbours do not delay fast ones.
         let slow = self.recipients.values().filter(|recipient| recipient.is_slow);
         let mut slow: u64 = slow.map(|recipient| recipient.open.len() as u64).sum();

@@ -241,7 +241,8 @@ fn under_a_cap_large_and_small_requests_get_the_same_share() {
     fetch.set_caps(Some(CAP), None);
     let peers = [("small", 32 << 10), ("large", 64 << 10)]
         .map(|(name, length)| (PeerId::from_bytes(Digest::of(name.as_bytes()).as_bytes()).expect("32 bytes"), length));
-    let (mut asked, mut got) = ([0_u64; 2], [0_u64; 2]);
+    let mut asked = [0_u64; 2];
+    let mut got = [0_u64; 2];
     let mut ask = |fetch: &mut PieceScheduler, at: usize, now_ms| {
         let (peer, length) = &peers[at];
         let block = BlockRange::new(asked[at] % manifest.length(), *length).expect("a part of a piece");
@@ -298,7 +299,8 @@ fn a_new_artifact_is_announced_to_neighbours_that_announced_it_before() {
 #[test]
 fn a_late_block_is_a_duplicate_and_an_unsolicited_one_is_not() {
     let (mut fetch, asked) = requesting();
-    let (block, artifact) = (*asked.first().expect("not empty"), *fetch.transfers.keys().next().expect("one"));
+    let block = *asked.first().expect("not empty");
+    let artifact = *fetch.transfers.keys().next().expect("one");
     fetch.block_dropped(&neighbour(), Some(artifact), block, STARTED_MS);
     fetch.block_dropped(&neighbour(), None, block, STARTED_MS);
     let bytes = u64::from(block.length);

@@ -133,7 +133,9 @@ impl ArtifactTransfer {
         let is_full = have.is_full();
         if let Some(state) = self.peers.get_mut(peer) {
             self.availability.remove(&state.have, state.supply());
-            (state.class, state.have, state.wants) = (class, have, wants);
+            state.class = class;
+            state.have = have;
+            state.wants = wants;
             self.availability.add(&state.have, state.supply());
         } else {
             let mut state = PeerState::new(class, rank(&self.artifact, peer), have, wants);
@@ -286,7 +288,7 @@ impl ArtifactTransfer {
         let Self { super_seeding, manifest, have, availability, sent_bytes, peers, .. } = self;
         let Some(super_seeding) = super_seeding else { return Vec::new() };
         let context = SeedingContext { manifest, have, availability, sent_bytes, uplink };
-        let have_of = |peer: &PeerId| peers.get(peer).filter(|_| is_served(peer)).map(|state| &state.have);
+        let have_of = |peer: &PeerId| if is_served(peer) { peers.get(peer).map(|state| &state.have) } else { None };
         super_seeding.reveals(&context, have_of, rng)
     }
 

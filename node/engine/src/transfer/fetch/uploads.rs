@@ -226,7 +226,8 @@ impl UploadScheduler {
             let length = queue.waiting.front().map_or(0, |upload| u64::from(upload.block.length));
             (queue.sending_bytes == 0 || queue.sending_bytes + length <= peer_window) && may_send(peer, length)
         })?;
-        let (tag, peer) = (*tag, peer.clone());
+        let tag = *tag;
+        let peer = peer.clone();
         let sharers = self.sharers(&peer);
         let queue = self.queues.get_mut(&peer)?;
         let upload = queue.waiting.pop_front()?;

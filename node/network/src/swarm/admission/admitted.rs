@@ -79,7 +79,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_peer_is_known_for_as_long_as_it_has_a_connection() {
-        let (known, peer) = (AdmittedPeers::default(), PeerId::random());
+        let known = AdmittedPeers::default();
+        let peer = PeerId::random();
         let connect = async |peer| {
             let (near, _) = tokio::io::duplex(64);
             let muxer = YamuxUpgrade::new(1).upgrade_inbound(near.compat(), "/yamux/1.0.0").await.expect("never fails");

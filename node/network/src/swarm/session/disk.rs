@@ -85,7 +85,8 @@ impl BlockDisk {
         if self.io.read_cached(&artifact, part, buffer.bytes_mut(length)) {
             return Ok((buffer, Ok(())));
         }
-        let (this, slot) = (Arc::clone(self), Arc::clone(&self.slots).acquire_owned().await);
+        let this = Arc::clone(self);
+        let slot = Arc::clone(&self.slots).acquire_owned().await;
         let read = spawn_blocking(move || {
             let _slot = slot;
             let read = this.io.read(&artifact, part, buffer.bytes_mut(length));
@@ -219,7 +220,8 @@ mod tests {
     }
 
     fn disk(io: RecordingIo) -> (Arc<RecordingIo>, Arc<BlockDisk>, mpsc::Receiver<SwarmInput>) {
-        let (io, (inputs, reported)) = (Arc::new(io), mpsc::channel(8));
+        let io = Arc::new(io);
+        let (inputs, reported) = mpsc::channel(8);
         let disk = BlockDisk::new(Arc::clone(&io) as Arc<dyn BlockIo>, 2, inputs);
         (io, disk, reported)
     }

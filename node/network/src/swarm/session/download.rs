@@ -49,7 +49,8 @@ pub(super) async fn run(
                 let received =
                     receive(context, handle, &mut stream, buffer.bytes_mut(header.block.length as usize)).await;
                 if received.is_ok() {
-                    let (from, unreported) = (Arc::clone(handle), unreported.token());
+                    let from = Arc::clone(handle);
+                    let unreported = unreported.token();
                     context.disk.store(BufferedBlock {
                         from,
                         artifact,

@@ -118,7 +118,8 @@ mod tests {
         }
         assert_eq!(pushed, MAX_BYTES / 1024);
         outbox.close();
-        let (mut all, mut batch) = (Vec::new(), Vec::new());
+        let mut all = Vec::new();
+        let mut batch = Vec::new();
         while outbox.next_batch(&mut batch).await {
             assert!(batch.len() <= BATCH_BYTES + 1024);
             all.extend_from_slice(&batch);

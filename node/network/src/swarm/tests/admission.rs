@@ -89,7 +89,8 @@ async fn an_unknown_node_gets_a_refusal_and_not_a_byte_more() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_silent_client_is_disconnected_and_blocks_no_other() {
     let mut node = SwarmNode::start(identity(1), &[TCP, QUIC]).await;
-    let (mut one, mut other) = (connect_raw(&node.addresses[0]).await, connect_raw(&node.addresses[1]).await);
+    let mut one = connect_raw(&node.addresses[0]).await;
+    let mut other = connect_raw(&node.addresses[1]).await;
     let mut member = SwarmNode::with_seed(2, TCP).await;
     connect(&mut member, &mut node).await;
     for muxer in [&mut one, &mut other] {
@@ -157,7 +158,8 @@ async fn a_newcomer_with_a_ticket_is_admitted_by_a_seed_and_then_by_others() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_revoked_node_gets_the_reason_at_every_address() {
-    let (one, mut other) = (identity(1), SwarmNode::with_seed(2, TCP).await);
+    let one = identity(1);
+    let mut other = SwarmNode::with_seed(2, TCP).await;
     let mut rules = policy(&one.peer_id(), MemberRole::Member);
     let entry = Revocation { target: RevocationTarget::Machine(other.peer.clone()), at: UtcTime::from_unix(0) };
     Arc::make_mut(&mut rules.revoked).add(entry.sign(&repository(), &members_key()), entry);
@@ -177,7 +179,8 @@ async fn a_revoked_node_gets_the_reason_at_every_address() {
 async fn a_node_of_another_repository_is_no_peer_even_if_it_admits_everybody() {
     let stranger = identity(1);
     let rules = policy(&stranger.peer_id(), MemberRole::Seed);
-    let (repository, credential) = (Digest::of(b"another"), Credential::default());
+    let repository = Digest::of(b"another");
+    let credential = Credential::default();
     let rules = AdmissionPolicy { repository, credential, admits_guests: true, ..rules };
     let stranger = SwarmNode::with_policy(&config(stranger, &[TCP]), rules).await;
     let mut node = SwarmNode::with_seed(2, TCP).await;

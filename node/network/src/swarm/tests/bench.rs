@@ -70,7 +70,8 @@ impl BenchNode {
 
 /// Moves all blocks from one whole network shell to another.
 async fn measure(listen: &str) {
-    let (mut from, mut to) = (BenchNode::start(1, listen).await, BenchNode::start(2, listen).await);
+    let mut from = BenchNode::start(1, listen).await;
+    let mut to = BenchNode::start(2, listen).await;
     let Some(SwarmInput::Listening { address }) = from.inputs.recv().await else { panic!("it listens") };
     to.apply(SwarmEffect::Dial { peer: identity(1).peer_id(), addresses: vec![address] }).await;
     let serve = tokio::spawn(async move {
@@ -86,14 +87,17 @@ async fn measure(listen: &str) {
             }
         }
     });
-    let (mut start, mut ticks) = (Instant::now(), 0);
-    let (mut asked, mut arrived) = (0, 0);
+    let mut start = Instant::now();
+    let mut ticks = 0;
+    let mut asked = 0;
+    let mut arrived = 0;
     while arrived < BLOCKS {
         let (peer, wanted) = match to.inputs.recv().await.expect("the shell runs") {
             SwarmInput::Connected { peer, .. } => {
                 let message = ControlMessage::Hello(Hello::default());
                 to.apply(SwarmEffect::Control { peer: peer.clone(), message }).await;
-                (start, ticks) = (Instant::now(), cpu_ticks());
+                start = Instant::now();
+                ticks = cpu_ticks();
                 (peer, DEPTH)
             }
             SwarmInput::BlockArrived { peer, .. } => {

@@ -101,7 +101,8 @@ pub(super) fn identity(seed: u16) -> SwarmIdentity {
 
 /// Two identities, the one with the smaller peer id, which chooses connections, first.
 pub(super) fn ordered(seed: u16) -> (SwarmIdentity, SwarmIdentity) {
-    let (one, other) = (identity(seed), identity(seed + 1000));
+    let one = identity(seed);
+    let other = identity(seed + 1000);
     if one.peer_id() < other.peer_id() { (one, other) } else { (other, one) }
 }
 
@@ -170,7 +171,8 @@ impl SwarmNode {
         let io = Arc::new(MemoryIo::default());
         let peer = config.identity.peer_id();
         let handle = spawn(config, io.clone(), sender).expect("loopback is available");
-        let (effects, counters) = (handle.effects(), handle.counters());
+        let effects = handle.effects();
+        let counters = handle.counters();
         let mut node = Self { peer, addresses: Vec::new(), io, counters, inputs, effects, handle };
         node.apply(SwarmEffect::SetAdmission(Arc::new(policy))).await;
         while node.addresses.len() < config.listen.len() {

@@ -105,7 +105,8 @@ async fn a_peer_that_reads_no_blocks_costs_no_more_than_two() {
     assert!(sent <= 4, "{sent} blocks fit into buffers on the way");
     // The engine never queues more. A session that still gets more ends, and its queue does not grow.
     for number in 0..16 {
-        let (peer, block) = (hostile.peer.clone(), block(MAX_QUEUED_REQUESTS as u64 + number));
+        let peer = hostile.peer.clone();
+        let block = block(MAX_QUEUED_REQUESTS as u64 + number);
         node.apply(SwarmEffect::SendBlock { peer, handle: 1, artifact: ARTIFACT, block }).await;
     }
     node.disconnected().await;

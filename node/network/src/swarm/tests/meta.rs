@@ -33,7 +33,8 @@ async fn next_response(node: &mut SwarmNode) -> (u64, Result<MetaResponse, Strin
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_gets_its_response() {
-    let (mut one, mut other) = (SwarmNode::with_seed(1, TCP).await, SwarmNode::with_seed(2, TCP).await);
+    let mut one = SwarmNode::with_seed(1, TCP).await;
+    let mut other = SwarmNode::with_seed(2, TCP).await;
     connect(&mut one, &mut other).await;
     let file = MetaFile::Manifest { sha256: Digest::ZERO };
     send_request(&one, &other, 42, file.clone()).await;
@@ -46,7 +47,8 @@ async fn a_request_gets_its_response() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn responses_may_come_in_any_order() {
-    let (mut one, mut other) = (SwarmNode::with_seed(1, TCP).await, SwarmNode::with_seed(2, TCP).await);
+    let mut one = SwarmNode::with_seed(1, TCP).await;
+    let mut other = SwarmNode::with_seed(2, TCP).await;
     connect(&mut one, &mut other).await;
     send_request(&one, &other, 1, MetaFile::Head).await;
     let (first, _) = next_request(&mut other).await;
@@ -61,7 +63,8 @@ async fn responses_may_come_in_any_order() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_response_longer_than_the_request_allows_is_refused() {
-    let (mut one, mut other) = (SwarmNode::with_seed(1, TCP).await, SwarmNode::with_seed(2, TCP).await);
+    let mut one = SwarmNode::with_seed(1, TCP).await;
+    let mut other = SwarmNode::with_seed(2, TCP).await;
     connect(&mut one, &mut other).await;
     send_request(&one, &other, 1, MetaFile::Head).await;
     let (channel, _) = next_request(&mut other).await;
@@ -73,7 +76,8 @@ async fn a_response_longer_than_the_request_allows_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn excess_requests_fail_locally_and_the_others_get_responses() {
-    let (mut one, mut other) = (SwarmNode::with_seed(1, TCP).await, SwarmNode::with_seed(2, TCP).await);
+    let mut one = SwarmNode::with_seed(1, TCP).await;
+    let mut other = SwarmNode::with_seed(2, TCP).await;
     connect(&mut one, &mut other).await;
     for request_id in 0..65 {
         send_request(&one, &other, request_id, MetaFile::Head).await;
@@ -91,7 +95,8 @@ async fn excess_requests_fail_locally_and_the_others_get_responses() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_to_an_unconnected_peer_fails_at_once() {
-    let (mut one, other) = (SwarmNode::with_seed(1, TCP).await, SwarmNode::with_seed(2, TCP).await);
+    let mut one = SwarmNode::with_seed(1, TCP).await;
+    let other = SwarmNode::with_seed(2, TCP).await;
     send_request(&one, &other, 1, MetaFile::Head).await;
     assert_eq!(next_response(&mut one).await, (1, Err("the peer is not connected".to_owned())));
 }

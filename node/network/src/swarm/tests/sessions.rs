@@ -17,7 +17,8 @@ use crate::swarm::{SwarmConfig, SwarmError, ports_are_free, spawn};
 const CLOSED_PORT: &str = "/ip4/127.0.0.1/tcp/1";
 
 async fn messages_pass(listen: &str) {
-    let (mut one, mut other) = (SwarmNode::with_seed(1, listen).await, SwarmNode::with_seed(2, listen).await);
+    let mut one = SwarmNode::with_seed(1, listen).await;
+    let mut other = SwarmNode::with_seed(2, listen).await;
     connect(&mut one, &mut other).await;
     let message = ControlMessage::Head { root_version: 3, timestamp_version: 4, timestamp_sha256: None };
     one.send_control(&other.peer, message.clone()).await;
@@ -50,7 +51,8 @@ async fn messages_pass_both_ways_over_ipv6() {
 #[tokio::test(flavor = "multi_thread")]
 async fn hole_punching_gives_a_session_whichever_peer_dials_first() {
     for other_leads in [false, true] {
-        let (mut one, mut other) = (SwarmNode::with_seed(1, TCP).await, SwarmNode::with_seed(2, TCP).await);
+        let mut one = SwarmNode::with_seed(1, TCP).await;
+        let mut other = SwarmNode::with_seed(2, TCP).await;
         let meet = |node: &SwarmNode, leads| SwarmEffect::HolePunch {
             peer: node.peer.clone(),
             addresses: node.addresses.clone(),
@@ -106,7 +108,8 @@ async fn quic_is_used_where_tcp_does_not_answer() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_announces_its_loopback_addresses_on_loopback() {
-    let (one, mut other) = (SwarmNode::with_seed(1, TCP).await, SwarmNode::with_seed(2, TCP).await);
+    let one = SwarmNode::with_seed(1, TCP).await;
+    let mut other = SwarmNode::with_seed(2, TCP).await;
     one.dial(&other.peer, &other.addresses).await;
     let (addresses, source) = other
         .wait("what it says of itself", |input| match input {
@@ -120,7 +123,8 @@ async fn a_peer_announces_its_loopback_addresses_on_loopback() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_learns_at_which_address_it_was_dialled() {
-    let (one, mut other) = (SwarmNode::with_seed(1, TCP).await, SwarmNode::with_seed(2, TCP).await);
+    let one = SwarmNode::with_seed(1, TCP).await;
+    let mut other = SwarmNode::with_seed(2, TCP).await;
     one.dial(&other.peer, &other.addresses).await;
     let address = other
         .wait("where it is seen", |input| match input {
@@ -133,7 +137,8 @@ async fn a_node_learns_at_which_address_it_was_dialled() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_address_is_announced_to_neighbours_at_once() {
-    let (mut one, mut other) = (SwarmNode::with_seed(1, TCP).await, SwarmNode::with_seed(2, TCP).await);
+    let mut one = SwarmNode::with_seed(1, TCP).await;
+    let mut other = SwarmNode::with_seed(2, TCP).await;
     connect(&mut one, &mut other).await;
     let outer = "/ip4/198.51.100.7/tcp/4880".to_owned();
     one.apply(SwarmEffect::Announce { address: outer.clone(), is_valid: true }).await;
@@ -148,8 +153,8 @@ async fn a_new_address_is_announced_to_neighbours_at_once() {
 #[tokio::test(flavor = "multi_thread")]
 async fn peers_that_dial_each_other_at_once_have_one_session() {
     for round in 0..20 {
-        let (mut one, mut other) =
-            (SwarmNode::with_seed(10 + round, TCP).await, SwarmNode::with_seed(50 + round, TCP).await);
+        let mut one = SwarmNode::with_seed(10 + round, TCP).await;
+        let mut other = SwarmNode::with_seed(50 + round, TCP).await;
         let dials =
             async { tokio::join!(one.dial(&other.peer, &other.addresses), other.dial(&one.peer, &one.addresses)) };
         dials.await;
@@ -201,7 +206,8 @@ async fn a_returning_peer_that_does_not_choose_gets_its_session_back() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn messages_for_an_earlier_session_are_not_sent_in_the_next() {
-    let (mut one, mut other) = (SwarmNode::with_seed(1, TCP).await, SwarmNode::with_seed(2, TCP).await);
+    let mut one = SwarmNode::with_seed(1, TCP).await;
+    let mut other = SwarmNode::with_seed(2, TCP).await;
     one.dial(&other.peer, &other.addresses).await;
     one.connected().await;
     other.connected().await;
@@ -215,7 +221,8 @@ async fn messages_for_an_earlier_session_are_not_sent_in_the_next() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_goodbye_arrives_before_the_session_ends() {
-    let (mut one, mut other) = (SwarmNode::with_seed(1, TCP).await, SwarmNode::with_seed(2, TCP).await);
+    let mut one = SwarmNode::with_seed(1, TCP).await;
+    let mut other = SwarmNode::with_seed(2, TCP).await;
     connect(&mut one, &mut other).await;
     let goodbye = ControlMessage::Goodbye { reason: "enough".to_owned() };
     one.send_control(&other.peer, goodbye.clone()).await;
@@ -228,7 +235,8 @@ async fn a_goodbye_arrives_before_the_session_ends() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_banned_peer_stays_out_until_it_is_unbanned() {
-    let (mut one, mut other) = (SwarmNode::with_seed(1, TCP).await, SwarmNode::with_seed(2, TCP).await);
+    let mut one = SwarmNode::with_seed(1, TCP).await;
+    let mut other = SwarmNode::with_seed(2, TCP).await;
     connect(&mut other, &mut one).await;
     one.apply(SwarmEffect::Ban { peer: other.peer.clone() }).await;
     assert_eq!(one.disconnected().await, "this node banned the peer");
@@ -244,7 +252,8 @@ async fn a_banned_peer_stays_out_until_it_is_unbanned() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn another_peer_at_the_address_is_a_failed_dial() {
-    let (mut one, other) = (SwarmNode::with_seed(1, TCP).await, SwarmNode::with_seed(2, TCP).await);
+    let mut one = SwarmNode::with_seed(1, TCP).await;
+    let other = SwarmNode::with_seed(2, TCP).await;
     one.dial(&identity(3).peer_id(), &other.addresses).await;
     let reason = one.dial_failed().await;
     assert!(reason.contains("another peer answers there"), "{reason}");
@@ -352,7 +361,8 @@ fn multicast_sockets() -> std::collections::BTreeSet<String> {
         .flat_map(|table| table.lines().map(ToOwned::to_owned).collect::<Vec<_>>())
         .filter_map(|line| {
             let fields: Vec<&str> = line.split_whitespace().collect();
-            let (local, inode) = (fields.get(1)?, fields.get(9)?);
+            let local = fields.get(1)?;
+            let inode = fields.get(9)?;
             (local.ends_with(PORT) && mine.contains(*inode)).then(|| (*inode).to_owned())
         })
         .collect()

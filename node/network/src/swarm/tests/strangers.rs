@@ -82,7 +82,8 @@ async fn one_network_cannot_take_every_slot() {
     let to = SocketAddr::from(([127, 0, 0, 1], port));
     let [is_full, stop] = [(); 2].map(|()| Arc::new(AtomicBool::new(false)));
     let crowd = std::thread::spawn({
-        let (is_full, stop) = (Arc::clone(&is_full), Arc::clone(&stop));
+        let is_full = Arc::clone(&is_full);
+        let stop = Arc::clone(&stop);
         move || {
             let mut open: Vec<TcpStream> = Vec::new();
             while !stop.load(Ordering::Relaxed) {

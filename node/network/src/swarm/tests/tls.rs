@@ -123,21 +123,24 @@ async fn is_refused(what: &str, hostile: TlsUpgrade) {
 
 #[tokio::test]
 async fn two_of_ours_know_each_other() {
-    let (one, other) = (Keypair::generate_ed25519(), Keypair::generate_ed25519());
+    let one = Keypair::generate_ed25519();
+    let other = Keypair::generate_ed25519();
     let (listener, dialler) = handshake(ours(&one), ours(&other)).await;
     assert_eq!((dialler, listener), (Ok(one.public().to_peer_id()), Ok(other.public().to_peer_id())));
 }
 
 #[tokio::test]
 async fn a_stock_node_dials_ours() {
-    let (stock, own) = (Keypair::generate_ed25519(), Keypair::generate_ed25519());
+    let stock = Keypair::generate_ed25519();
+    let own = Keypair::generate_ed25519();
     let (listener, dialler) = handshake(theirs(&stock), ours(&own)).await;
     assert_eq!((dialler, listener), (Ok(stock.public().to_peer_id()), Ok(own.public().to_peer_id())));
 }
 
 #[tokio::test]
 async fn ours_dials_a_stock_node() {
-    let (stock, own) = (Keypair::generate_ed25519(), Keypair::generate_ed25519());
+    let stock = Keypair::generate_ed25519();
+    let own = Keypair::generate_ed25519();
     let (listener, dialler) = handshake(ours(&own), theirs(&stock)).await;
     assert_eq!((dialler, listener), (Ok(own.public().to_peer_id()), Ok(stock.public().to_peer_id())));
 }
@@ -145,7 +148,9 @@ async fn ours_dials_a_stock_node() {
 /// The control for the tests below: only what they change gets their certificates refused.
 #[tokio::test]
 async fn an_honest_certificate_written_here_is_accepted() {
-    let (keypair, key, own) = (Keypair::generate_ed25519(), certificate_key(), Keypair::generate_ed25519());
+    let keypair = Keypair::generate_ed25519();
+    let key = certificate_key();
+    let own = Keypair::generate_ed25519();
     let written = with_certificates(true, vec![signed(honest(&keypair, &key), &key)], &key);
     let peer = keypair.public().to_peer_id();
     assert_eq!(handshake(written.clone(), ours(&own)).await.1, Ok(peer));
@@ -154,28 +159,33 @@ async fn an_honest_certificate_written_here_is_accepted() {
 
 #[tokio::test]
 async fn an_identity_signed_by_another_key_is_refused() {
-    let (victim, liar, key) = (Keypair::generate_ed25519(), Keypair::generate_ed25519(), certificate_key());
+    let victim = Keypair::generate_ed25519();
+    let liar = Keypair::generate_ed25519();
+    let key = certificate_key();
     let forged = params(vec![extension(&victim.public(), &liar, &key)]);
     is_refused("forged", with_certificates(true, vec![signed(forged, &key)], &key)).await;
 }
 
 #[tokio::test]
 async fn an_identity_copied_from_another_certificate_is_refused() {
-    let (victim, key) = (Keypair::generate_ed25519(), certificate_key());
+    let victim = Keypair::generate_ed25519();
+    let key = certificate_key();
     let copied = params(vec![extension(&victim.public(), &victim, &certificate_key())]);
     is_refused("copied", with_certificates(true, vec![signed(copied, &key)], &key)).await;
 }
 
 #[tokio::test]
 async fn anothers_certificate_without_its_key_is_refused() {
-    let (victim, key) = (Keypair::generate_ed25519(), certificate_key());
+    let victim = Keypair::generate_ed25519();
+    let key = certificate_key();
     let replayed = vec![signed(honest(&victim, &key), &key)];
     is_refused("replayed", with_certificates(true, replayed, &certificate_key())).await;
 }
 
 #[tokio::test]
 async fn a_certificate_outside_its_validity_is_refused() {
-    let (keypair, key) = (Keypair::generate_ed25519(), certificate_key());
+    let keypair = Keypair::generate_ed25519();
+    let key = certificate_key();
     let mut expired = honest(&keypair, &key);
     expired.not_before = date_time_ymd(1990, 1, 1);
     expired.not_after = date_time_ymd(2000, 1, 1);
@@ -193,7 +203,8 @@ async fn a_certificate_without_an_identity_is_refused() {
 
 #[tokio::test]
 async fn a_critical_extension_that_is_not_known_is_refused() {
-    let (keypair, key) = (Keypair::generate_ed25519(), certificate_key());
+    let keypair = Keypair::generate_ed25519();
+    let key = certificate_key();
     let mut unknown = CustomExtension::from_oid_content(&[1, 3, 6, 1, 4, 1, 53594, 9, 9], element(4, b"?"));
     unknown.set_criticality(true);
     let mut strange = honest(&keypair, &key);
@@ -203,7 +214,9 @@ async fn a_critical_extension_that_is_not_known_is_refused() {
 
 #[tokio::test]
 async fn a_certificate_signed_by_an_authority_is_refused() {
-    let (keypair, key, authority_key) = (Keypair::generate_ed25519(), certificate_key(), certificate_key());
+    let keypair = Keypair::generate_ed25519();
+    let key = certificate_key();
+    let authority_key = certificate_key();
     let mut authority = params(Vec::new());
     authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let authority = authority.self_signed(&authority_key).expect("it can be signed");
@@ -213,7 +226,8 @@ async fn a_certificate_signed_by_an_authority_is_refused() {
 
 #[tokio::test]
 async fn more_or_fewer_certificates_than_one_are_refused() {
-    let (keypair, key) = (Keypair::generate_ed25519(), certificate_key());
+    let keypair = Keypair::generate_ed25519();
+    let key = certificate_key();
     let certificate = signed(honest(&keypair, &key), &key);
     is_refused("two", with_certificates(true, vec![certificate.clone(), certificate], &key)).await;
     is_refused("none", with_certificates(true, Vec::new(), &key)).await;
@@ -222,7 +236,8 @@ async fn more_or_fewer_certificates_than_one_are_refused() {
 #[tokio::test]
 async fn aes_is_used_only_where_both_ends_have_its_instructions() {
     for (dials_aes, listens_aes) in [(true, true), (true, false), (false, true), (false, false)] {
-        let (keypair, key) = (Keypair::generate_ed25519(), certificate_key());
+        let keypair = Keypair::generate_ed25519();
+        let key = certificate_key();
         let chain = vec![signed(honest(&keypair, &key), &key)];
         let [one, other] = [dials_aes, listens_aes].map(|aes| with_certificates(aes, chain.clone(), &key));
         let (near, far) = sockets();
@@ -241,7 +256,8 @@ async fn aes_is_used_only_where_both_ends_have_its_instructions() {
 
 #[tokio::test]
 async fn every_handshake_is_a_full_one() {
-    let (one, other) = (ours(&Keypair::generate_ed25519()), ours(&Keypair::generate_ed25519()));
+    let one = ours(&Keypair::generate_ed25519());
+    let other = ours(&Keypair::generate_ed25519());
     for _ in 0..2 {
         let (near, far) = sockets();
         let upgrades = async {

@@ -10,7 +10,8 @@ use super::harness::{ARTIFACT, QUIC, SwarmNode, TCP, block, connect};
 
 /// Requests blocks and serves the requests, until all have arrived. At most `depth` are in flight.
 pub(super) async fn fetch(from: &mut SwarmNode, to: &mut SwarmNode, blocks: u64, depth: u64) {
-    let (mut asked, mut arrived) = (0, 0);
+    let mut asked = 0;
+    let mut arrived = 0;
     let source = from.peer.clone();
     let ask = async |node: &SwarmNode, peer, number| {
         node.apply(SwarmEffect::Request { peer, handle: 7, artifact: ARTIFACT, block: block(number) }).await;
@@ -67,7 +68,8 @@ async fn behind_slow_link(from: &mut SwarmNode, to: &mut SwarmNode) -> TcpRelay 
 
 async fn blocks_arrive_whole(listen: &str) {
     const BLOCKS: u64 = 64;
-    let (mut from, mut to) = (SwarmNode::with_seed(1, listen).await, SwarmNode::with_seed(2, listen).await);
+    let mut from = SwarmNode::with_seed(1, listen).await;
+    let mut to = SwarmNode::with_seed(2, listen).await;
     connect(&mut to, &mut from).await;
     fetch(&mut from, &mut to, BLOCKS, 8).await;
     let written = lock(&to.io.written).len();
@@ -87,10 +89,12 @@ async fn blocks_arrive_whole_over_quic() {
 #[tokio::test(flavor = "multi_thread")]
 async fn messages_overtake_the_blocks_that_wait_for_a_slow_link() {
     const BLOCKS: u64 = 16;
-    let (mut from, mut to) = (SwarmNode::with_seed(1, TCP).await, SwarmNode::with_seed(2, TCP).await);
+    let mut from = SwarmNode::with_seed(1, TCP).await;
+    let mut to = SwarmNode::with_seed(2, TCP).await;
     let _link = behind_slow_link(&mut from, &mut to).await;
     for number in 0..BLOCKS {
-        let (peer, block) = (from.peer.clone(), block(number));
+        let peer = from.peer.clone();
+        let block = block(number);
         to.apply(SwarmEffect::Request { peer, handle: 7, artifact: ARTIFACT, block }).await;
         from.apply(SwarmEffect::SendBlock { peer: to.peer.clone(), handle: 7, artifact: ARTIFACT, block }).await;
     }
@@ -105,7 +109,8 @@ async fn messages_overtake_the_blocks_that_wait_for_a_slow_link() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unsolicited_block_is_dropped() {
-    let (mut from, mut to) = (SwarmNode::with_seed(1, TCP).await, SwarmNode::with_seed(2, TCP).await);
+    let mut from = SwarmNode::with_seed(1, TCP).await;
+    let mut to = SwarmNode::with_seed(2, TCP).await;
     connect(&mut to, &mut from).await;
     from.apply(SwarmEffect::SendBlock { peer: to.peer.clone(), handle: 7, artifact: ARTIFACT, block: block(3) }).await;
     let dropped = to
@@ -121,7 +126,8 @@ async fn an_unsolicited_block_is_dropped() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_that_floods_with_unsolicited_blocks_loses_its_session() {
-    let (mut from, mut to) = (SwarmNode::with_seed(1, TCP).await, SwarmNode::with_seed(2, TCP).await);
+    let mut from = SwarmNode::with_seed(1, TCP).await;
+    let mut to = SwarmNode::with_seed(2, TCP).await;
     connect(&mut to, &mut from).await;
     for number in 0..70 {
         from.apply(SwarmEffect::SendBlock {
@@ -138,7 +144,8 @@ async fn a_peer_that_floods_with_unsolicited_blocks_loses_its_session() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cancelled_block_is_dropped_and_not_held_against_the_peer() {
-    let (mut from, mut to) = (SwarmNode::with_seed(1, TCP).await, SwarmNode::with_seed(2, TCP).await);
+    let mut from = SwarmNode::with_seed(1, TCP).await;
+    let mut to = SwarmNode::with_seed(2, TCP).await;
     connect(&mut to, &mut from).await;
     // Enough to end the session if the blocks were unsolicited.
     for number in 0..70 {
@@ -172,7 +179,8 @@ async fn a_cancelled_block_is_dropped_and_not_held_against_the_peer() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_block_that_cannot_be_read_is_reported_and_the_next_is_sent() {
-    let (mut from, mut to) = (SwarmNode::with_seed(1, TCP).await, SwarmNode::with_seed(2, TCP).await);
+    let mut from = SwarmNode::with_seed(1, TCP).await;
+    let mut to = SwarmNode::with_seed(2, TCP).await;
     connect(&mut to, &mut from).await;
     let missing = Digest::of(b"missing");
     to.apply(SwarmEffect::Request { peer: from.peer.clone(), handle: 7, artifact: ARTIFACT, block: block(1) }).await;
@@ -190,7 +198,8 @@ async fn a_block_that_cannot_be_read_is_reported_and_the_next_is_sent() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_block_dropped_from_the_queue_is_not_sent() {
-    let (mut from, mut to) = (SwarmNode::with_seed(1, TCP).await, SwarmNode::with_seed(2, TCP).await);
+    let mut from = SwarmNode::with_seed(1, TCP).await;
+    let mut to = SwarmNode::with_seed(2, TCP).await;
     // So slow that few blocks are sent before they are dropped.
     let link = behind_slow_link(&mut from, &mut to).await;
     for number in 0..100 {

@@ -9,7 +9,8 @@ use updraft_protocol::members::{ArtifactKey, Credential};
 use crate::swarm::SwarmIdentity;
 
 fn pending(repository: &Digest) -> PendingAdmission {
-    let (peer, signer) = (SwarmIdentity::from_ed25519_seed([1; 32]).peer_id(), SigningKey::from_seed([1; 32]));
+    let peer = SwarmIdentity::from_ed25519_seed([1; 32]).peer_id();
+    let signer = SigningKey::from_seed([1; 32]);
     PendingAdmission::new(&peer, &Credential::default(), Digest::of(b"artifact"), repository, &signer)
         .expect("randomness")
 }
@@ -17,7 +18,8 @@ fn pending(repository: &Digest) -> PendingAdmission {
 #[test]
 fn only_the_requester_can_decrypt_the_key() {
     let repository = Digest::of(b"repository");
-    let (asked, other) = (pending(&repository), pending(&repository));
+    let asked = pending(&repository);
+    let other = pending(&repository);
     let request = AdmissionRequest::decode(&asked.request, &repository).expect("signed");
     assert_eq!(request.artifact, Digest::of(b"artifact"));
     let key = ArtifactKey([7; 32]);

@@ -20,7 +20,8 @@ pub(super) fn key_request(artifact: Digest) -> Option<PendingAdmission> {
 }
 
 fn grant() -> Signed {
-    let (claims, now) = (TicketClaims::new("acme".parse().expect("a name"), 0), UtcTime::from_unix(1_800_000_000));
+    let claims = TicketClaims::new("acme".parse().expect("a name"), 0);
+    let now = UtcTime::from_unix(1_800_000_000);
     Grant::new(MemberRole::Member, claims, now).sign(GrantSubject::Bearer, &REPOSITORY, &SigningKey::from_seed([2; 32]))
 }
 
@@ -38,7 +39,8 @@ async fn serve_encrypted(
         let mut response = respond(ServerBehaviour::Good, path, headers);
         let range = headers[header::RANGE].to_str().expect("ASCII").trim_start_matches("bytes=").to_owned();
         let (start, end) = range.split_once('-').expect("a range");
-        let (start, end): (usize, usize) = (start.parse().expect("a number"), end.parse().expect("a number"));
+        let start: usize = start.parse().expect("a number");
+        let end: usize = end.parse().expect("a number");
         let mut bytes = body()[start..=end].to_vec();
         cipher::apply_keystream(&KEY, start as u64, &mut bytes);
         *response.body_mut() = Body::from(bytes);

@@ -19,7 +19,8 @@ const LOG_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The last lines of `unit` since a time; empty if the node may not read them.
 pub async fn recent_output(unit: &str, since: SystemTime) -> String {
-    let (root, log_unit) = (Path::new("/"), [format!("updraft-log@{unit}.service")]);
+    let root = Path::new("/");
+    let log_unit = [format!("updraft-log@{unit}.service")];
     let copied = systemctl_on(&["restart", "--no-ask-password"], &log_unit, root, LOG_TIMEOUT).await.result.ok();
     let log = copied.and_then(|()| bounded::read(&Path::new(LOG_DIRECTORY).join(unit), MAX_LOG_BYTES).ok());
     if let Some(log) = log {

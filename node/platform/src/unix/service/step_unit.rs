@@ -33,10 +33,12 @@ fn script(spec: &CommandSpec<'_>) -> String {
 /// Runs a command in the step unit of the install directory `root`. The outcome has output only if it is a failure.
 pub async fn run_in_step_unit(unit: &str, root: &Path, spec: &CommandSpec<'_>) -> CommandOutcome {
     let not_started = |reason| CommandOutcome { was_started: false, ..CommandOutcome::failed(reason) };
-    let (units, deadline) = ([unit.to_owned()], Instant::now() + spec.timeout);
+    let units = [unit.to_owned()];
+    let deadline = Instant::now() + spec.timeout;
     // A migration outlives a node that is restarted, and must not be cut off.
     await_state_change(unit, "activating", root, deadline).await;
-    let (path, script) = (root.join(STEP_SCRIPT), script(spec));
+    let path = root.join(STEP_SCRIPT);
+    let script = script(spec);
     let remaining = deadline - Instant::now();
     // Health checks repeat for ever, and flash memory wears out.
     if std::fs::read_to_string(&path).ok().as_ref() != Some(&script)

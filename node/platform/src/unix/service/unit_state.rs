@@ -62,7 +62,8 @@ impl UnitProperties {
 /// Inspects `units` and their parts.
 pub async fn health(units: &[String], directory: &Path, timeout: Duration) -> ServiceHealth {
     let deadline = Instant::now() + timeout;
-    let (mut health, mut restarts) = (ServiceHealth { units: units.to_vec(), ..ServiceHealth::default() }, 0_u64);
+    let mut health = ServiceHealth { units: units.to_vec(), ..ServiceHealth::default() };
+    let mut restarts = 0_u64;
     let mut suspects = Vec::new();
     for index in 0..MAX_UNITS {
         let Some(unit) = health.units.get(index).cloned() else { break };
@@ -70,18 +71,21 @@ pub async fn health(units: &[String], directory: &Path, timeout: Duration) -> Se
             Ok(properties) => properties,
             Err(reason) => return ServiceHealth { inactive: health.inactive.or(Some(reason)), ..health },
         };
-        let (own_restarts, problem) =
-            (properties.get("NRestarts").parse().unwrap_or(0), properties.problem(index >= units.len()));
+        let own_restarts = properties.get("NRestarts").parse().unwrap_or(0);
+        let problem = properties.problem(index >= units.len());
         restarts = restarts.saturating_add(own_restarts);
         if own_restarts > 0 || problem.is_some() {
             suspects.push(unit.clone());
         }
-        if let Some((problem, has_crashed)) = problem.filter(|_| !health.has_crashed) {
+        if !health.has_crashed
+            && let Some((problem, has_crashed)) = problem
+        {
             // The unit of a Compose application says which of its services is at fault.
             let status = Some(properties.get("StatusText"));
             let status = status.filter(|text| unit.starts_with("updraft-compose@") && !text.is_empty());
             let reason = status.map_or_else(|| format!("{unit} {problem}"), str::to_owned);
-            (health.inactive, health.has_crashed) = (Some(reason), has_crashed);
+            health.inactive = Some(reason);
+            health.has_crashed = has_crashed;
         }
         for part in properties.get("ConsistsOf").split_whitespace() {
             if health.units.iter().all(|known| known != part) {

@@ -155,7 +155,8 @@ fn an_administrator_may_open_the_directory_in_explorer_and_save_a_file() {
 #[test]
 fn a_directory_that_was_opened_to_everyone_is_made_private_with_its_files() {
     let scratch = tempfile::tempdir().expect("a directory");
-    let (directory, key) = (scratch.path().join("data"), scratch.path().join(r"data\keys\key"));
+    let directory = scratch.path().join("data");
+    let key = scratch.path().join(r"data\keys\key");
     fs::create_dir_all(directory.join("keys")).expect("writable");
     fs::write(&key, "secret").expect("writable");
     for path in [&directory, &key] {

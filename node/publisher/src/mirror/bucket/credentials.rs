@@ -38,7 +38,9 @@ fn parse(text: &str, profile: &str) -> Option<Credentials> {
     let mut lines = text.lines().map(str::trim);
     lines
         .find(|line| line.strip_prefix('[').and_then(|line| line.strip_suffix(']')).map(str::trim) == Some(profile))?;
-    let (mut key, mut secret, mut token) = (None, None, None);
+    let mut key = None;
+    let mut secret = None;
+    let mut token = None;
     for (name, value) in lines.take_while(|line| !line.starts_with('[')).filter_map(|line| line.split_once('=')) {
         let value = Some(value.trim().to_owned());
         match name.trim() {

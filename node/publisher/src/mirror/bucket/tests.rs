@@ -4,7 +4,8 @@ use updraft_test_support::object_store::{FakeObjectStore, give_credentials};
 use super::*;
 
 async fn opened() -> (tempfile::TempDir, FakeObjectStore, Bucket) {
-    let (scratch, store) = (tempfile::tempdir().expect("a temporary directory"), FakeObjectStore::start().await);
+    let scratch = tempfile::tempdir().expect("a temporary directory");
+    let store = FakeObjectStore::start().await;
     give_credentials(scratch.path());
     let address = store.bucket().parse().expect("an address");
     let bucket = Bucket::open(&address, scratch.path()).expect("nothing is asked for yet");

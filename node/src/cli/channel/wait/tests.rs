@@ -76,7 +76,8 @@ fn a_newer_release_ends_the_wait_only_if_it_leaves_no_machine() {
 
 #[test]
 fn the_wait_goes_on_until_the_approval_is_refused() {
-    let (next, none) = (Version::new(2, 0, 0), RolloutCounts::default());
+    let next = Version::new(2, 0, 0);
+    let none = RolloutCounts::default();
     let mut row = channel("100@now", |policy| policy.published_by = [(next.clone(), [].into())].into());
     assert_eq!(verdict(&row, &next, none, 100), None);
     row.policy.yanked.insert(next.clone());

@@ -133,8 +133,9 @@ async fn behind_a_proxy_a_request_needs_its_host_its_origin_and_one_user() {
     };
     let key = key(&dashboard);
     let dashboard = DashboardState { proxy: Some(proxy), ..dashboard };
-    let (host, origin, user) =
-        (("host", "updates.example.org"), ("origin", "https://updates.example.org"), ("x-user", "anna"));
+    let host = ("host", "updates.example.org");
+    let origin = ("origin", "https://updates.example.org");
+    let user = ("x-user", "anna");
     // No node runs in the directory, so 502 means that the request has passed.
     for (headers, expected) in [
         (&[host, origin, user][..], 502),

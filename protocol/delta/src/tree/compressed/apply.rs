@@ -44,7 +44,8 @@ fn apply_passes(
     let parameters = read_table(&[], patch, MAX_PARAMETER_BYTES)?;
     let mut parameters = &parameters[..];
 
-    let (mut decompressed, spools) = (DecompressedTree::new(old, space), TreeSpools::new(space));
+    let mut decompressed = DecompressedTree::new(old, space);
+    let spools = TreeSpools::new(space);
     let mut passes = Vec::new();
     while !parameters.is_empty() {
         require((passes.len() as u64) < MAX_PASSES)?;
@@ -117,7 +118,8 @@ impl<'a> RecompressionPass<'a> {
             let data = &mut read_range(file, range.clone())?;
             match codec {
                 StreamCodec::Deflate(preset) => {
-                    let (tokens, blocks) = (&mut self.token_corrections, &mut self.block_corrections);
+                    let tokens = &mut self.token_corrections;
+                    let blocks = &mut self.block_corrections;
                     deflate::recompress(data, preset.ok_or(INVALID)?, tokens, blocks, out)?;
                 }
                 StreamCodec::Lzma2(settings) => settings.recompress(data, range.end - range.start, out)?,
@@ -191,7 +193,8 @@ impl TreeSink for RecompressingSink<'_> {
         let (EntryKind::File { length: length @ 1.. }, None) = (&entry.kind, same_as) else {
             return Err(INVALID.into());
         };
-        let (start, compressed_length) = (self.spools.data.length(), read_varint(&mut pass.parameters)?);
+        let start = self.spools.data.length();
+        let compressed_length = read_varint(&mut pass.parameters)?;
         self.receiving =
             Receiving::Decompressed { file, range: start..start.saturating_add(*length), compressed_length };
         self.new.entry(&with_length(entry, compressed_length), None)

@@ -129,8 +129,10 @@ impl PassPlanner<'_, '_, '_> {
         }
 
         let correction_starts = self.new.spools.corrections.each_ref().map(Spool::length);
-        let (mut chooser, mut base_presets) = (PresetChooser::default(), BTreeMap::new());
-        let (mut new_parameters, mut first) = (Vec::new(), 0);
+        let mut chooser = PresetChooser::default();
+        let mut base_presets = BTreeMap::new();
+        let mut new_parameters = Vec::new();
+        let mut first = 0;
         for (file, streams) in new_streams {
             let corrections_before = self.new.spools.corrections[0].length();
             let streams = self.with_parameters(file, streams, &mut chooser)?;
@@ -171,7 +173,8 @@ impl PassPlanner<'_, '_, '_> {
         streams: Vec<StreamSpan>,
         chooser: &mut PresetChooser,
     ) -> io::Result<Vec<StreamSpan>> {
-        let (mut input, mut chosen) = (self.new.open(file)?, Vec::new());
+        let mut input = self.new.open(file)?;
+        let mut chosen = Vec::new();
         for StreamSpan { codec, range } in streams {
             self.new.space.check_cancelled()?;
             let codec = match codec {
@@ -194,13 +197,15 @@ impl PassPlanner<'_, '_, '_> {
         streams: BTreeMap<usize, Vec<StreamSpan>>,
         base_presets: &BTreeMap<Option<usize>, MatcherPreset>,
     ) -> io::Result<()> {
-        let (bases, mut first) = (self.bases.values().collect::<BTreeSet<_>>(), 0);
+        let bases = self.bases.values().collect::<BTreeSet<_>>();
+        let mut first = 0;
         for (file, mut streams) in streams {
             // An old file that is not a base may have been renamed to any of the new files.
-            let any_preset = base_presets.values().next().filter(|_| !bases.contains(&file));
+            let any_preset = if bases.contains(&file) { None } else { base_presets.values().next() };
             let preset = base_presets.get(&Some(file)).or(any_preset);
             if let Some(&preset) = preset {
-                let (mut input, mut chooser) = (self.old.open(file)?, PresetChooser { preset, futile_searches: 0 });
+                let mut input = self.old.open(file)?;
+                let mut chooser = PresetChooser { preset, futile_searches: 0 };
                 for stream in streams.iter_mut().filter(|stream| stream.codec == StreamCodec::Deflate(None)) {
                     stream.codec = StreamCodec::Deflate(Some(chooser.choose(&mut *input, &stream.range)?));
                 }
@@ -227,7 +232,8 @@ fn find_streams(
 ) -> io::Result<HashedStreams> {
     let mut all = HashedStreams::new();
     for (file, ranges) in ranges {
-        let (mut input, mut found) = (tree.open(file)?, FoundStreams::default());
+        let mut input = tree.open(file)?;
+        let mut found = FoundStreams::default();
         for range in ranges {
             found.search(&mut *input, range)?;
         }
@@ -274,7 +280,8 @@ impl PresetChooser {
             return Ok(self.preset);
         }
         let mut cost = |preset| -> io::Result<u64> {
-            let (mut stream, mut corrections) = (read_range(file, range.clone())?, Vec::new());
+            let mut stream = read_range(file, range.clone())?;
+            let mut corrections = Vec::new();
             let _ = deflate::write_token_corrections(&mut stream, &mut &*sample, preset, &mut corrections);
             Ok(corrections.len() as u64)
         };
@@ -285,7 +292,9 @@ impl PresetChooser {
             for preset in MatcherPreset::all() {
                 let cost = cost(preset)?;
                 if cost < to_beat {
-                    (self.preset, self.futile_searches, to_beat) = (preset, 0, cost);
+                    self.preset = preset;
+                    self.futile_searches = 0;
+                    to_beat = cost;
                 }
             }
         }

@@ -42,13 +42,16 @@ pub(super) struct FoundStreams {
 impl FoundStreams {
     /// Adds the streams in `range` of `file`.
     pub(super) fn search(&mut self, file: &mut dyn ReadSeek, range: Range<u64>) -> io::Result<()> {
-        let (mut bytes, mut start) = (Vec::new(), range.start);
+        let mut bytes = Vec::new();
+        let mut start = range.start;
         while start < range.end {
             bytes.clear();
             let end = range.end.min(start + SEARCH_BYTES);
             read_range(file, start..range.end.min(end + HEADER_BYTES as u64))?.read_to_end(&mut bytes)?;
             let mut at = 0;
-            while let Some(rest) = bytes.get(at as usize..).filter(|_| start + at < end) {
+            while start + at < end
+                && let Some(rest) = bytes.get(at as usize..)
+            {
                 let Some(skipped) = rest.windows(2).position(may_be_header) else { break };
                 at += skipped as u64;
                 if start + at < end {
@@ -108,7 +111,8 @@ impl FoundStreams {
     /// Adds the blocks of the xz stream at the start of `range`. `check` is the kind of its checksums.
     fn add_xz_blocks(&mut self, file: &mut dyn ReadSeek, check: u8, range: Range<u64>) -> Option<u64> {
         let check_bytes = if check == 0 { 0 } else { 4 << (check.min(15) - 1).div_euclid(3) };
-        let (mut next, mut last_end) = (range.start + 12, None);
+        let mut next = range.start + 12;
+        let mut last_end = None;
         while let Some((settings, offset)) = read_xz_block_header(file, next..range.end)
             && let Some(end) = self.add(file, StreamCodec::Lzma2(settings), next + offset..range.end)
         {
@@ -124,7 +128,8 @@ fn may_be_header(bytes: &[u8]) -> bool {
     /// For each first byte, the second one.
     const FOLLOWERS: [u16; 256] = {
         let mut table = [u16::MAX; 256];
-        (table[b'P' as usize], table[0x1f]) = (b'K' as u16, 0x8b);
+        table[b'P' as usize] = b'K' as u16;
+        table[0x1f] = 0x8b;
         let mut index = 0;
         while index < OPAQUE_FORMATS.len() {
             let magic = OPAQUE_FORMATS[index].0;

@@ -90,7 +90,8 @@ impl CrashRig {
                 fs::copy(&file, copy.path().join(name)).expect("readable");
             }
         }
-        let (state, directory) = (StateDb::open(&copy.path().join("state.db"))?, self.install_dir());
+        let state = StateDb::open(&copy.path().join("state.db"))?;
+        let directory = self.install_dir();
         let product = "app".parse().expect("a product");
         let releases = state.releases(&directory)?;
         Ok(PersistedState {

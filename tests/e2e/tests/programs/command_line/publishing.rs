@@ -17,7 +17,8 @@ use super::*;
 #[test]
 fn a_release_is_published_through_the_running_seed_and_into_a_stopped_one() {
     let scratch = scratch();
-    let (data_dir, tree) = (repository(scratch.path()), tree(scratch.path()));
+    let data_dir = repository(scratch.path());
+    let tree = tree(scratch.path());
     let offline = publish(&data_dir, &tree, "1.0.0", &["--json"]).succeeded().json();
     let mut node = NodeProcess::start(PROGRAM, &data_dir, ["seed", "--http", "off"]);
     let again = publish(&data_dir, &tree, "1.0.1", &["--json"]).succeeded().json();
@@ -51,7 +52,8 @@ fn what_root_does_in_the_directory_of_a_service_belongs_to_the_user_of_the_servi
     const SERVICE: u32 = 54_321;
     let scratch = scratch();
     fs::set_permissions(scratch.path(), fs::Permissions::from_mode(0o755)).expect("writable");
-    let (data_dir, tree) = (scratch.path().join("seed"), tree(scratch.path()));
+    let data_dir = scratch.path().join("seed");
+    let tree = tree(scratch.path());
     fs::create_dir(&data_dir).expect("writable");
     chown(&data_dir, Some(SERVICE), Some(SERVICE)).expect("root may");
     // Only root can read what is published.
@@ -74,7 +76,8 @@ fn what_root_does_in_the_directory_of_a_service_belongs_to_the_user_of_the_servi
     PROGRAM.run(&data_dir, ["root", "apply", plain(&renewal)]).succeeded();
     assert_eq!(node.status().repository.root_version, 2);
     // A build machine may have such a directory, too, and a key that only root can read.
-    let (ci, key) = (scratch.path().join("ci"), scratch.path().join("key.pem"));
+    let ci = scratch.path().join("ci");
+    let key = scratch.path().join("key.pem");
     fs::create_dir(&ci).expect("writable");
     chown(&ci, Some(SERVICE), Some(SERVICE)).expect("root may");
     PROGRAM.run(&data_dir, ["key", "export", "releases-app", "--output", plain(&key)]).succeeded();
@@ -111,7 +114,8 @@ fn a_file_is_published_that_the_node_does_not_find_under_its_path() {
 #[test]
 fn what_cannot_be_published_is_refused_and_leaves_the_repository_as_it_was() {
     let scratch = scratch();
-    let (data_dir, good) = (repository(scratch.path()), tree(scratch.path()));
+    let data_dir = repository(scratch.path());
+    let good = tree(scratch.path());
     publish(&data_dir, &good, "1.0.0", &[]).succeeded();
     let place = |name: &str| scratch.path().join(name);
     fs::create_dir(place("empty")).expect("writable");
@@ -126,7 +130,8 @@ fn what_cannot_be_published_is_refused_and_leaves_the_repository_as_it_was() {
         (place("cut.tar.gz"), "1.1.0", "cut.tar.gz"),
         (place("pipe"), "1.1.0", "not a regular file"),
     ];
-    let (before, artifacts) = (versions(&data_dir), count(&data_dir.join("artifacts")));
+    let before = versions(&data_dir);
+    let artifacts = count(&data_dir.join("artifacts"));
     for round in ["stopped", "running"] {
         let node = (round == "running").then(|| NodeProcess::start(PROGRAM, &data_dir, ["seed", "--http", "off"]));
         for (path, version, part) in &cases {
@@ -141,7 +146,8 @@ fn what_cannot_be_published_is_refused_and_leaves_the_repository_as_it_was() {
 #[test]
 fn a_release_that_takes_a_working_program_away_is_refused_before_it_is_signed() {
     let scratch = scratch();
-    let (data_dir, tree) = (repository(scratch.path()), tree(scratch.path()));
+    let data_dir = repository(scratch.path());
+    let tree = tree(scratch.path());
     let allow = |mode| fs::set_permissions(tree.join("bin/app"), fs::Permissions::from_mode(mode)).expect("ours");
     allow(0o644);
     let first = publish(&data_dir, &tree, "1.0.0", &["--json"]).succeeded().json();
@@ -167,7 +173,8 @@ fn a_release_that_takes_a_working_program_away_is_refused_before_it_is_signed() 
 #[test]
 fn a_dry_run_signs_nothing_and_says_what_would_be() {
     let scratch = scratch();
-    let (data_dir, tree) = (repository(scratch.path()), tree(scratch.path()));
+    let data_dir = repository(scratch.path());
+    let tree = tree(scratch.path());
     let before = versions(&data_dir);
     let would = publish(&data_dir, &tree, "1.0.0", &["--dry-run", "--json"]).succeeded().json();
     assert_eq!((&would["dry_run"], &would["timestamp_version"]), (&Value::Bool(true), &Value::Null));

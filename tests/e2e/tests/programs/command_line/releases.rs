@@ -56,7 +56,8 @@ fn a_peer_reports_the_end_of_a_requested_fetch_and_goes_on_serving() {
     let mut seed = NodeProcess::start(PROGRAM, &data_dir, ["seed", "--http", "off"]);
     let ticket = scratch.path().join("ticket");
     write(&ticket, format!("{}\n", seed.ticket(&[])));
-    let (out, done) = (scratch.path().join("out"), scratch.path().join("done"));
+    let out = scratch.path().join("out");
+    let done = scratch.path().join("done");
     let wish = format!("app={}", plain(&out));
     let arguments = ["peer", "--join", plain(&ticket), "--fetch", &wish, "--done-file", plain(&done)];
     let first = NodeProcess::start(PROGRAM, &scratch.path().join("first"), arguments);

@@ -35,7 +35,8 @@ fn a_ticket_names_the_same_addresses_whether_or_not_the_seed_runs() {
 fn a_ticket_with_only_private_addresses_says_so() {
     let scratch = scratch();
     let data_dir = repository(scratch.path());
-    let (private, public) = (["--address", "/ip4/10.0.0.2/tcp/4880"], ["--address", "/ip4/192.0.2.1/tcp/4880"]);
+    let private = ["--address", "/ip4/10.0.0.2/tcp/4880"];
+    let public = ["--address", "/ip4/192.0.2.1/tcp/4880"];
     for (addresses, is_private) in [(&private[..], true), (&[private, public].concat()[..], false)] {
         let arguments = [&["ticket"][..], addresses].concat();
         assert_eq!(PROGRAM.json(&data_dir, &arguments)["private"], is_private);
@@ -47,7 +48,9 @@ fn a_ticket_with_only_private_addresses_says_so() {
 #[test]
 fn a_restored_copy_signs_nothing_until_the_operator_vouches_for_its_metadata() {
     let scratch = scratch();
-    let (data_dir, copy, tree) = (repository(scratch.path()), scratch.path().join("copy"), tree(scratch.path()));
+    let data_dir = repository(scratch.path());
+    let copy = scratch.path().join("copy");
+    let tree = tree(scratch.path());
     let copied = Command::new("cp").arg("-a").args([&data_dir, &copy]).status().expect("cp");
     assert!(copied.success());
     publish(&copy, &tree, "1.0.0", &[]).failed(BLOCKED_BY_POLICY, "restored copy");

@@ -28,7 +28,8 @@ fn waits_for(status: &StatusView, gate: &str, words: &str) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn machines_of_a_group_update_one_after_another_once_their_hooks_agree() {
     let mut cluster = Cluster::start(0).await;
-    let (checks, free) = (cluster.scratch().join("checks"), cluster.scratch().join("free"));
+    let checks = cluster.scratch().join("checks");
+    let free = cluster.scratch().join("free");
     // Each health check logs the name of its machine, so one file shows whether two were on probation at the same time.
     let configure = |config: &mut NodeConfig| {
         let name = config.data_dir.file_name().expect("a name").display().to_string();

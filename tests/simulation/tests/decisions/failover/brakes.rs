@@ -81,7 +81,8 @@ impl BrakeFixture {
 
     /// Has another node send a pause to the machine 1.
     fn send_pause(&mut self, number: u64, age_s: i64, key: &SigningKey) {
-        let ((product, channel), at) = (stable(), self.network.wall().plus_seconds(-age_s));
+        let (product, channel) = stable();
+        let at = self.network.wall().plus_seconds(-age_s);
         let pause = Some(ChannelPause { since: at, reason: None });
         let brake = ChannelBrake { product, channel, number, at, head: (0, 0), pause, halted: BTreeMap::new() };
         let signed = brake.sign(&self.network.engine(1).repository(), key).expect("short");

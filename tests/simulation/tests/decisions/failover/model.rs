@@ -102,14 +102,16 @@ struct FailoverModel {
 impl FailoverModel {
     fn new(seeds: u64) -> Self {
         let group = SeedGroup::new(seeds, &BTreeSet::new(), TIMEOUT_MS);
-        let (lengths, commands) = (vec![0; group.seeds.len()], vec![(0, 0); group.seeds.len()]);
+        let lengths = vec![0; group.seeds.len()];
+        let commands = vec![(0, 0); group.seeds.len()];
         let (announced, acknowledged, forced_runs) = Default::default();
         let damage = BucketDamage::None;
         Self { group, damage, announced, acknowledged, lengths, commands, forced_ms: None, forced_runs, row_count: 0 }
     }
 
     fn apply(&mut self, step: &FailoverStep) -> Result<(), TestCaseError> {
-        let (group, count) = (&mut self.group, self.lengths.len());
+        let group = &mut self.group;
+        let count = self.lengths.len();
         match *step {
             FailoverStep::Wait(duration_ms) => self.run_for(duration_ms)?,
             FailoverStep::Sign => {
@@ -154,7 +156,8 @@ impl FailoverModel {
     }
 
     fn run_for(&mut self, duration_ms: u64) -> Result<(), TestCaseError> {
-        let (end_ms, mut written) = (self.group.now_ms() + duration_ms, self.group.bucket.history.len());
+        let end_ms = self.group.now_ms() + duration_ms;
+        let mut written = self.group.bucket.history.len();
         while self.group.step(end_ms) {
             if self.group.bucket.history.len() > written {
                 written += 1;
@@ -225,7 +228,8 @@ impl FailoverModel {
         prop_assert_eq!(leaders.len(), 1, "exactly one seed must lead");
         let leader = &self.group.seeds[leaders[0]];
         prop_assert_eq!(leader.status(), Some(LeaseStatus::Held));
-        let (run, before) = (leader.run(), leader.data.as_ref().map(|data| data.signed.len() + 1));
+        let run = leader.run();
+        let before = leader.data.as_ref().map(|data| data.signed.len() + 1);
         self.apply(&FailoverStep::Sign)?;
         self.run_for(2 * TIMEOUT_MS)?;
         let leader = &self.group.seeds[leaders[0]];

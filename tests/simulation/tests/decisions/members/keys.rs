@@ -14,7 +14,8 @@ fn replace_key(network: &mut VirtualNetwork, repository: &mut TestRepository) {
 
 /// Whether a node shows a grant that the present key signed.
 fn has_new_grant(network: &VirtualNetwork, repository: &TestRepository, node: usize) -> bool {
-    let (holder, key) = (GrantSubject::Machine(network.id(node)), [repository.members_key().public()]);
+    let holder = GrantSubject::Machine(network.id(node));
+    let key = [repository.members_key().public()];
     let grant = network.admission(node).credential.grant.as_ref();
     grant.is_some_and(|grant| Grant::open(grant, holder, &repository.id, &key).is_some())
 }

@@ -253,7 +253,8 @@ impl AccessModel {
                 self.settle()?;
                 self.network.rotate_keys(&[RoleName::members()]);
                 self.run(1_000, |_| false);
-                (self.backup, self.rotations) = (self.network.back_up_seed(), self.rotations + 1);
+                self.backup = self.network.back_up_seed();
+                self.rotations = self.rotations + 1;
             }
             AccessStep::Recover { from_backup } => {
                 self.settle()?;
@@ -264,7 +265,8 @@ impl AccessModel {
                     self.network.start_seed_from(&self.backup, true);
                 }
                 self.thieves.insert(self.network.recover(&self.repository, since));
-                (self.backup, self.rotations) = (self.network.back_up_seed(), self.rotations + 1);
+                self.backup = self.network.back_up_seed();
+                self.rotations = self.rotations + 1;
             }
         }
         self.check_safety()

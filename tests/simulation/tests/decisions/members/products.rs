@@ -24,7 +24,8 @@ fn only(product: &str) -> TicketClaims {
 #[test]
 fn a_machine_with_a_ticket_for_one_product_gets_no_byte_of_another() {
     let (mut network, mut repository) = fleet(2);
-    let (customer, other) = (network.add_by(&repository, &only("app")), network.add_by(&repository, &only("tool")));
+    let customer = network.add_by(&repository, &only("app"));
+    let other = network.add_by(&repository, &only("tool"));
     assert!(network.run_until(30_000, |n| are_connected(n, 0..=other)));
     network.publish(&mut repository, "1.0.0", &[7; 16_000]);
     assert!(network.run_until(30_000, |n| (1..=customer).all(|node| n.has_installed(node, "1.0.0"))));
@@ -47,13 +48,15 @@ fn answers(member: Member, other: Option<&str>) -> Vec<String> {
         repository.add(&release(other, "1.0.0", &bytes).0, wall);
         repository.sign(wall);
     }
-    let (artifact, count) = (*manifest.artifact(), manifest.piece_count());
+    let artifact = *manifest.artifact();
+    let count = manifest.piece_count();
     let mut now = Now { wall, mono_ms: 0 };
     let (mut engine, _) = repository.disk().start(config(peer(1), &repository, false), now, |found| {
         found.artifacts.push((manifest.clone(), Some(Bitmap::full(count))));
     });
 
-    let (thief, address) = (peer(2), "/ip4/192.0.2.1/tcp/1".to_owned());
+    let thief = peer(2);
+    let address = "/ip4/192.0.2.1/tcp/1".to_owned();
     let say = |message| SwarmInput::Control { peer: peer(2), message };
     let have = Bitmap::empty(count).as_bytes().to_vec();
     let block = BlockRange::new(0, LEAF_BYTES).expect("a good block");

@@ -114,7 +114,8 @@ fn a_ticket_that_doubles_within_a_day_raises_an_alarm() {
 fn a_copy_of_the_key_makes_no_operator() {
     let (mut network, repository) = fleet(0);
     let operator = TicketClaims { role: TicketRole::Rollout, origin: Some(7), ..claims("ops") };
-    let (salt, key) = (Some(TicketSalt([9; 32])), repository.members_key());
+    let salt = Some(TicketSalt([9; 32]));
+    let key = repository.members_key();
     let verdict = |network: &VirtualNetwork, salt| {
         let claim = Some(TicketSecret::new(&operator, salt, &repository.id, &key).claim(&peer_id(1)));
         let shown = Credential { claim, ..Credential::default() };
@@ -266,7 +267,8 @@ fn the_thief_of_a_seed_gets_no_new_release_and_no_machine_needs_a_visit() {
 fn a_machine_that_joined_since_the_theft_waits_for_admission() {
     let (mut network, repository) = fleet(1);
     network.run_until(2_000, |_| false);
-    let (since, late) = (network.wall(), network.add(&repository, true));
+    let since = network.wall();
+    let late = network.add(&repository, true);
     assert!(network.run_until(30_000, |n| are_connected(n, 0..=late)));
     network.recover(&repository, since);
     assert!(network.run_until(60_000, VirtualNetwork::may_sign));

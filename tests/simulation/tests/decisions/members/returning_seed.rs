@@ -79,7 +79,8 @@ impl Seed {
 fn a_peer_that_knows_something_else_is_heard_out_first() {
     let wall = UtcTime::from_unix(1_800_000_000);
     let peer = |n: u8| PeerId::from_bytes(&[n; 8]).expect("in bounds");
-    let (repository, now) = (TestRepository::new(wall), Now { wall, mono_ms: 0 });
+    let repository = TestRepository::new(wall);
+    let now = Now { wall, mono_ms: 0 };
     let config = EngineConfig { adopt_wait_ms: 10_000, ..config(peer(1), &repository, true) };
     let address = "/ip4/192.0.2.1/tcp/1".to_owned();
     let (engine, effects) =
@@ -104,7 +105,8 @@ fn a_peer_that_knows_something_else_is_heard_out_first() {
 fn what_peers_said_before_the_seed_slept_does_not_count() {
     let wall = UtcTime::from_unix(1_800_000_000);
     let peer = |n: u8| PeerId::from_bytes(&[n; 8]).expect("in bounds");
-    let (repository, now) = (TestRepository::new(wall), Now { wall, mono_ms: 0 });
+    let repository = TestRepository::new(wall);
+    let now = Now { wall, mono_ms: 0 };
     let config = EngineConfig { adopt_wait_ms: 10_000, ..config(peer(1), &repository, true) };
     let (engine, effects) = repository.disk().start(config, now, |_| {});
     let mut seed = Seed { engine, now, policy: None };
@@ -130,7 +132,8 @@ fn what_peers_said_before_the_seed_slept_does_not_count() {
 fn a_crowd_of_guests_does_not_end_the_wait_of_a_restored_copy() {
     let wall = UtcTime::from_unix(1_800_000_000);
     let peer = |n: u8| PeerId::from_bytes(&[n; 8]).expect("in bounds");
-    let (mut repository, now) = (TestRepository::new(wall), Now { wall, mono_ms: 0 });
+    let mut repository = TestRepository::new(wall);
+    let now = Now { wall, mono_ms: 0 };
     repository.admit_guests(wall);
     repository.sign(wall);
     let config = EngineConfig { adopt_wait_ms: 10_000, ..config(peer(1), &repository, true) };

@@ -56,7 +56,8 @@ fn decide(view: &CatalogView, policy: &ChannelPolicy, channel: &Channel, install
     // As it would arrive: signed, fetched and parsed.
     let Ok(policy) = ChannelPolicy::parse(&policy.encode()) else { panic!("a thief signs what parses") };
     view.channels.insert((app(), channel.clone()), policy.into());
-    let (product, platform) = (app(), Platform::any());
+    let product = app();
+    let platform = Platform::any();
     let labels = Labels::new();
     let input =
         PlanInput { installed, node_id: Some(b"node"), ..PlanInput::new(&product, channel, &platform, &labels) };

@@ -109,7 +109,8 @@ impl HistoryDriver {
     fn new(network_seed: u64) -> Self {
         let network = VirtualNetwork::new(network_seed).with_runtime();
         let repository = TestRepository::new(network.wall());
-        let (model, transcript) = (ReferenceModel::default(), RunTranscript::default());
+        let model = ReferenceModel::default();
+        let transcript = RunTranscript::default();
         Self { network, repository, model, partitioned: MachineSet(0), backups: BTreeMap::new(), transcript }
     }
 
@@ -262,7 +263,8 @@ impl HistoryDriver {
     }
 
     fn check_fleet_view(&mut self) {
-        let (seed, now) = (self.network.engine(SEED), self.network.wall());
+        let seed = self.network.engine(SEED);
+        let now = self.network.wall();
         for machine in self.model.machines() {
             let peer = self.network.id(node_of(machine));
             let state_of = |record| {

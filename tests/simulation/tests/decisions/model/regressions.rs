@@ -40,7 +40,8 @@ fn a_simulated_probation_continues_after_a_power_loss() {
         .entries()
         .filter(|entry| matches!(entry, TranscriptEntry::Action(..) | TranscriptEntry::Event(..)))
         .collect();
-    let (machine, version) = (MachineId(0), Version::new(1, 1, 0));
+    let machine = MachineId(0);
+    let version = Version::new(1, 1, 0);
     let expected = [
         &TranscriptEntry::Event(machine, ObservedEvent::Switched(version.clone())),
         &TranscriptEntry::Action(machine, MachineAction::Restart(StopKind::PowerLoss)),
@@ -58,8 +59,8 @@ fn a_release_that_is_found_in_place_is_no_success_before_its_probation_ends() {
 #[test]
 fn a_first_release_that_is_yanked_on_probation_is_no_success() {
     let hold = HistoryStep::Machine(0, MachineAction::Hold);
-    let (join, stop) =
-        (HistoryStep::Join(MachineSpec::PLAIN), HistoryStep::Machine(1, MachineAction::Stop(StopKind::Shutdown)));
+    let join = HistoryStep::Join(MachineSpec::PLAIN);
+    let stop = HistoryStep::Machine(1, MachineAction::Stop(StopKind::Shutdown));
     let yank_first = HistoryStep::Channel(ChannelCommand::OnRelease(1, ReleaseCommand::Yank));
     check(&[MachineSpec::PLAIN], &[hold, PUBLISH_BAD, yank_first, join, SHORT_WAIT, YANK, LONG_WAIT, stop, UNDO_YANK]);
 }
@@ -71,7 +72,8 @@ fn a_probation_that_a_yank_has_ended_is_no_failure() {
 
 #[test]
 fn a_probation_that_a_yank_has_ended_is_no_failure_after_a_restart_during_the_rollback() {
-    let (machine, wait) = (MachineSpec { has_steps: true, ..MachineSpec::PLAIN }, HistoryStep::Wait { ms: 100 });
+    let machine = MachineSpec { has_steps: true, ..MachineSpec::PLAIN };
+    let wait = HistoryStep::Wait { ms: 100 };
     let restore = HistoryStep::Machine(0, MachineAction::Tamper(DiskFault::RestoreDirectory { age: 0 }));
     let power_loss = HistoryStep::Machine(0, MachineAction::Restart(StopKind::PowerLoss));
     for restart in [restore, power_loss] {
@@ -106,9 +108,10 @@ fn a_rollback_right_after_current_was_moved_counts_against_the_release_that_ran(
 #[test]
 fn a_rollback_does_not_wait_for_a_machine_that_was_terminated_in_its_turn() {
     let turns = HistoryStep::Channel(ChannelCommand::SetTurns(Some(1)));
-    let (hold, unhold) = (HistoryStep::Machine(0, MachineAction::Hold), HistoryStep::Machine(0, MachineAction::Unhold));
-    let (terminate, rollback) =
-        (HistoryStep::Machine(0, MachineAction::Terminate), HistoryStep::Channel(ChannelCommand::Rollback));
+    let hold = HistoryStep::Machine(0, MachineAction::Hold);
+    let unhold = HistoryStep::Machine(0, MachineAction::Unhold);
+    let terminate = HistoryStep::Machine(0, MachineAction::Terminate);
+    let rollback = HistoryStep::Channel(ChannelCommand::Rollback);
     check(&[MachineSpec::PLAIN; 2], &[turns, hold, PUBLISH, LONG_WAIT, unhold, SHORT_WAIT, terminate, rollback]);
 }
 
@@ -133,8 +136,8 @@ fn a_machine_keeps_its_turn_after_a_power_loss_in_the_probation_of_an_irreversib
 #[test]
 fn a_removal_waits_for_a_machine_that_resumes_the_probation_of_an_irreversible_release() {
     let machines = [MachineSpec::PLAIN, MachineSpec { needs_assignment: true, ..MachineSpec::PLAIN }];
-    let (stop, wait) =
-        (HistoryStep::Machine(0, MachineAction::Stop(StopKind::PowerLoss)), HistoryStep::Wait { ms: 2 * HOUR_MS });
+    let stop = HistoryStep::Machine(0, MachineAction::Stop(StopKind::PowerLoss));
+    let wait = HistoryStep::Wait { ms: 2 * HOUR_MS };
     let unassign = HistoryStep::Channel(ChannelCommand::Unassign(DeploymentRing::Shop));
     check(&machines, &[ASSIGN, ONE_AT_A_TIME, PUBLISH_IRREVERSIBLE, SHORT_WAIT, stop, wait, unassign]);
 }
@@ -164,11 +167,13 @@ fn a_machine_that_has_waited_for_an_unhealthy_one_still_waits_for_its_window() {
 fn a_machine_that_joins_after_the_offer_does_not_dilute_a_failure() {
     let publish =
         HistoryStep::Publish(ReleaseSpec { health: ReleaseHealth::BadOn(MachineSet(1)), ..ReleaseSpec::PLAIN });
-    let (hold, unhold) = (HistoryStep::Machine(0, MachineAction::Hold), HistoryStep::Machine(0, MachineAction::Unhold));
+    let hold = HistoryStep::Machine(0, MachineAction::Hold);
+    let unhold = HistoryStep::Machine(0, MachineAction::Unhold);
     // The plan's soak time keeps the offer unproven.
     let plan = HistoryStep::Channel(ChannelCommand::SetPlan(RolloutPlan::THREE_DAYS));
     let advance = HistoryStep::Channel(ChannelCommand::OnRelease(0, ReleaseCommand::Advance));
-    let (join, wait) = (HistoryStep::Join(MachineSpec::PLAIN), HistoryStep::Wait { ms: 2 * HOUR_MS });
+    let join = HistoryStep::Join(MachineSpec::PLAIN);
+    let wait = HistoryStep::Wait { ms: 2 * HOUR_MS };
     let run = check(&[MachineSpec::PLAIN; 5], &[plan, hold, publish, advance, advance, LONG_WAIT, join, wait, unhold]);
     let is_halt = |entry: &TranscriptEntry| matches!(entry, TranscriptEntry::Event(_, ObservedEvent::Progressed(policy, _)) if policy.is_halted(&Version::new(1, 1, 0)));
     assert!(run.entries().any(is_halt), "{run}");
@@ -179,7 +184,8 @@ fn a_machine_that_joins_after_the_offer_does_not_dilute_a_failure() {
 fn a_stage_passes_after_a_resume_that_only_forgives_failures() {
     let health = ReleaseHealth::BadOn(MachineSet(0b111));
     let publish = HistoryStep::Publish(ReleaseSpec { health, ..ReleaseSpec::PLAIN });
-    let (terminate, wait) = (HistoryStep::Machine(0, MachineAction::Terminate), HistoryStep::Wait { ms: 2 * HOUR_MS });
+    let terminate = HistoryStep::Machine(0, MachineAction::Terminate);
+    let wait = HistoryStep::Wait { ms: 2 * HOUR_MS };
     let resume = HistoryStep::Channel(ChannelCommand::OnRelease(0, ReleaseCommand::Resume));
     let moment = HistoryStep::Wait { ms: 2 * SECOND_MS };
     check(&[MachineSpec::PLAIN; 4], &[publish, terminate, wait, resume, moment, wait]);

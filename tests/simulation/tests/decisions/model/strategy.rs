@@ -273,7 +273,8 @@ pub(super) fn histories(random_bits: u64) -> impl Strategy<Value = FleetHistory>
     let turns = select(&[1, 1, 2][..]).prop_map(|at_once| ChannelCommand::SetTurns(Some(at_once)));
     let steps =
         (turns, proptest::collection::vec(episodes(mix), 0..=MAX_EPISODES)).prop_map(move |(turns, episodes)| {
-            let assignments = ASSIGNMENTS.into_iter().filter(|_| mix.has(HistoryFeature::Assignments));
+            let assignments = if mix.has(HistoryFeature::Assignments) { ASSIGNMENTS.as_slice() } else { &[] };
+            let assignments = assignments.iter().copied();
             let setup = assignments.chain(mix.has(HistoryFeature::Turns).then_some(turns));
             setup.map(HistoryStep::Channel).chain(episodes.concat()).collect()
         });

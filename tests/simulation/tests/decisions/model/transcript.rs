@@ -40,7 +40,8 @@ impl RunTranscript {
     pub(super) fn begin(&mut self, machines: &[MachineSpec], start_ms: u64) {
         self.machines = machines.to_vec();
         if !self.has_violation() {
-            (self.start_ms, self.entries) = (start_ms, Vec::new());
+            self.start_ms = start_ms;
+            self.entries = Vec::new();
         }
     }
 
@@ -95,7 +96,8 @@ fn machine_text(spec: MachineSpec) -> String {
 }
 
 fn duration_text(ms: u64) -> String {
-    let (mut text, mut rest_ms) = (String::new(), ms);
+    let mut text = String::new();
+    let mut rest_ms = ms;
     for (unit_ms, unit) in [(DAY_MS, "d"), (HOUR_MS, "h"), (MINUTE_MS, "m"), (SECOND_MS, "s")] {
         if rest_ms >= unit_ms {
             write!(text, "{}{unit}", rest_ms / unit_ms).expect("a string takes any text");

@@ -24,7 +24,8 @@ pub(crate) fn machine(number: u8, version: &str) -> (PeerId, NodeRecord) {
 #[test]
 fn a_fleet_supports_recompression_once_every_machine_with_the_product_does() {
     let support = |product: &str, change: fn(&mut NodeRecord)| {
-        let (mut updated, mut other) = (machine(1, "1.0.0"), machine(2, "1.0.0"));
+        let mut updated = machine(1, "1.0.0");
+        let mut other = machine(2, "1.0.0");
         updated.1.status.patch_schema = Some(RECOMPRESSING_SCHEMA);
         change(&mut other.1);
         recompression_support(&product.parse().expect("a name"), &[updated, other].into())
@@ -44,12 +45,14 @@ fn patches_start_from_what_most_machines_run_or_from_what_the_publisher_names() 
     for minor in 0..5 {
         repository.publish(&format!("1.{minor}.0"), &[minor; 10], start());
     }
-    let (view, new) = (repository.view(), release("app", "1.5.0", b"new").0);
+    let view = repository.view();
+    let new = release("app", "1.5.0", b"new").0;
     let run = ["1.0.0", "1.0.0", "1.2.0", "1.2.0", "1.2.0", "1.3.0"];
     let fleet = (1..).zip(run).map(|(number, version)| machine(number, version)).collect();
     let bases = |min_from: Option<&str>, named: &[&str], fleet| {
         let version = |text: &str| text.parse().expect("a version");
-        let (min_from, named) = (min_from.map(version), named.iter().map(|text| version(text)).collect::<Vec<_>>());
+        let min_from = min_from.map(version);
+        let named = named.iter().map(|text| version(text)).collect::<Vec<_>>();
         let bases = patch_bases(&Release { min_from, ..new.clone() }, &named, &view, fleet);
         bases.iter().map(|base| base.id.version.to_string()).collect::<Vec<_>>()
     };

@@ -15,7 +15,9 @@ fn two_behind() -> (PatchingNode, Arc<Manifest>, Arc<Manifest>) {
     let mut repository = TestRepository::new(start());
     repository.format = ArtifactFormat::TarZst;
     let mut publish = |version, fill| repository.publish(version, &vec![fill; 100_000], start());
-    let (old, between, new) = (publish("1.0.0", 0), publish("1.1.0", 1), publish("1.2.0", 2));
+    let old = publish("1.0.0", 0);
+    let between = publish("1.1.0", 1);
+    let new = publish("1.2.0", 2);
     let first = repository.add_patch((&old, &between), &[3; 1_000], Some(9), start());
     let second = repository.add_patch((&between, &new), &[4; 1_000], Some(9), start());
     repository.add_patch((&old, &new), &[5; 3_000], Some(9), start());
@@ -61,7 +63,8 @@ fn chained(last: u8) -> (TestRepository, Vec<Arc<Manifest>>, Vec<PatchPair>) {
 #[test]
 fn a_machine_that_is_ten_releases_behind_patches_its_tree() {
     let (repository, artifacts, patches) = chained(10);
-    let (new, last) = (artifacts[10].clone(), patches[9][0].clone());
+    let new = artifacts[10].clone();
+    let last = patches[9][0].clone();
     let mut node = PatchingNode::start(&repository, false, &artifacts[0], new, last, ActivationSettings::default());
     for [forward, reverse] in &patches {
         node.open_whole(forward);

@@ -51,7 +51,8 @@ impl ApprovingSeed {
 
     /// Pushes a release to its first channel, for all machines at once.
     fn push(&mut self, release: &Release, by: &str) -> Result<(), PushError> {
-        let (keys, at_once) = (TestKeys::default(), "100@now".parse().expect("a schedule"));
+        let keys = TestKeys::default();
+        let at_once = "100@now".parse().expect("a schedule");
         let channel = release.channels.iter().next().expect("a channel");
         let new = NewRelease { release, patches: &[], channel, rollout: Some(&at_once) };
         let role = pushed::sign(&app(), Some(new), &[], &self.view, &keys, at(0))?;
@@ -136,9 +137,11 @@ proptest! {
 
     #[test]
     fn machines_install_only_what_somebody_else_approved(steps in prop::collection::vec((0..8, 1..7, 0..7), 1..24)) {
-        let (mut seed, mut approved) = (ApprovingSeed::new(), BTreeSet::from(["1.0.0".to_owned()]));
+let mut seed = ApprovingSeed::new();
+let mut approved = BTreeSet::from(["1.0.0".to_owned()]);
         for (step, minor, from) in steps {
-            let (number, min_from) = (format!("1.{minor}.0"), (from < minor).then(|| format!("1.{from}.0")));
+let number = format!("1.{minor}.0");
+let min_from = (from < minor).then(|| format!("1.{from}.0"));
             let other = format!("other{minor}");
             let signed_for = |channels: &[&str]| release(&number, min_from.as_deref(), channels);
             // Many steps are refused, which is as good.

@@ -111,7 +111,8 @@ fn a_retired_version_stays_recalled_for_machines_that_were_off() {
 fn a_full_policy_has_capacity_for_an_emergency() {
     let number = |minor: u64| version(&format!("1.{minor}.0-{}", "x".repeat(100)));
     let releases = (0..200).map(|minor| release(&number(minor).to_string(), None, &["stable"])).collect();
-    let (mut view, stable) = (view_of(releases, repository::offering(number(0))), Channel::stable());
+    let mut view = view_of(releases, repository::offering(number(0)));
+    let stable = Channel::stable();
     for minor in 0..200 {
         let yank = ChannelChange::Yank { version: number(minor), undo: false };
         let done = apply(&view, &app(), &stable, &yank, at(5)).expect("a yank always works");
@@ -185,7 +186,8 @@ fn a_refusal_says_what_to_do_next() {
 
 #[test]
 fn unknown_products_and_channels_are_named() {
-    let (view, nightly) = (view(pointing_to("1.2.0")), "nightly".parse().expect("a name"));
+    let view = view(pointing_to("1.2.0"));
+    let nightly = "nightly".parse().expect("a name");
     let other: Product = "editor".parse().expect("a name");
     let refused = apply(&view, &other, &Channel::stable(), &ChannelChange::Resume { version: None }, at(5))
         .expect_err("no such product");
@@ -199,7 +201,8 @@ fn unknown_products_and_channels_are_named() {
 #[test]
 fn a_new_channel_halts_by_itself_and_updraft_is_for_all_machines_also_where_it_is_promoted() {
     let (itself, _) = repository::release("updraft", "1.0.0", b"updraft");
-    let (product, view) = (itself.id.product.clone(), view_of(vec![itself], ChannelPolicy::default()));
+    let product = itself.id.product.clone();
+    let view = view_of(vec![itself], ChannelPolicy::default());
     let made = apply(&view, &product, &Channel::stable(), &set(to_release("1.0.0")), at(5)).expect("granted").policy;
     assert!(made.halt.is_some());
     assert_eq!(made.assigned_to, BTreeSet::from([MachineSelector::all()]));
@@ -207,7 +210,8 @@ fn a_new_channel_halts_by_itself_and_updraft_is_for_all_machines_also_where_it_i
 
 #[test]
 fn a_channel_of_a_later_version_stays_as_it_is_until_updraft_is_updated() {
-    let (mut repository, file) = (TestRepository::new(at(0)), br#"{"schema":2}"#);
+    let mut repository = TestRepository::new(at(0));
+    let file = br#"{"schema":2}"#;
     for number in ["1.0.0", "1.1.0"] {
         repository.publish(number, number.as_bytes(), at(0));
     }

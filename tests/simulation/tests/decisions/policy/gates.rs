@@ -31,8 +31,12 @@ fn a_product_has_its_own_releases_and_none_of_its_neighbours_in_the_list() {
 
 #[test]
 fn a_hold_and_a_full_disk_block_a_release_until_they_are_gone() {
-    let (product, channel, platform, labels) = (app(), Channel::stable(), Platform::any(), Labels::new());
-    let (installed, view) = (version("1.0.0"), view(pointing_to("1.2.0")));
+    let product = app();
+    let channel = Channel::stable();
+    let platform = Platform::any();
+    let labels = Labels::new();
+    let installed = version("1.0.0");
+    let view = view(pointing_to("1.2.0"));
     let artifact = Digest::of(b"1.2.0");
     let decide = |holds: &Holds, postponed: Option<Digest>| {
         let backoff =
@@ -144,9 +148,13 @@ fn a_critical_release_waits_for_its_rollout_and_not_for_maintenance() {
 
 #[test]
 fn the_pre_install_hook_can_defer_an_unpacked_release() {
-    let (product, channel, platform, labels) = (app(), Channel::stable(), Platform::any(), Labels::new());
+    let product = app();
+    let channel = Channel::stable();
+    let platform = Platform::any();
+    let labels = Labels::new();
     let closed = |policy: ChannelPolicy, installed: Option<&str>, request| {
-        let (installed, windows) = (installed.map(version), OwnWindows::default());
+        let installed = installed.map(version);
+        let windows = OwnWindows::default();
         let input = PlanInput {
             installed: installed.as_ref(),
             windows: Some(&windows),
@@ -271,7 +279,9 @@ fn an_immediate_install_skips_maintenance_and_rollout_and_nothing_else() {
 
 #[test]
 fn a_node_with_day_old_metadata_does_not_claim_that_there_is_nothing_newer() {
-    let (product, channel, platform) = (app(), Channel::stable(), Platform::any());
+    let product = app();
+    let channel = Channel::stable();
+    let platform = Platform::any();
     let view = view(pointing_to("1.2.0"));
     let offer = |installed: &str, now| {
         let installed = version(installed);
@@ -295,7 +305,8 @@ fn a_node_with_day_old_metadata_does_not_claim_that_there_is_nothing_newer() {
 
 #[test]
 fn a_node_with_old_metadata_shows_how_old_that_of_others_is() {
-    let (mut view, later) = (view(pointing_to("1.2.0")), at(0).plus_days(20));
+    let mut view = view(pointing_to("1.2.0"));
+    let later = at(0).plus_days(20);
     view.ignored_expiry = Some(later.plus_days(-6));
     let decision = decide(&view, &TestMachine::default(), later);
     let closed = gate(&decision, GateName::Freshness);

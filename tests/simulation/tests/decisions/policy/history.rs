@@ -243,7 +243,7 @@ fn a_machine_that_was_off_rolls_back_while_it_waits_for_the_next_release() {
     let gets = |seed: &ChannelSeed, installed, second| {
         let decision =
             decide(&seed.0, &TestMachine { installed: Some(installed), ..TestMachine::default() }, at(second));
-        offered(&decision).filter(|_| decision.verdict == PlanVerdict::Install)
+        if decision.verdict == PlanVerdict::Install { offered(&decision) } else { None }
     };
     let mut seed = ChannelSeed::new();
     seed.offer("1.1.0", None, 10);

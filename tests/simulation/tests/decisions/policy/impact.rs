@@ -44,7 +44,8 @@ fn impact(
     change: &ChannelChange,
     fleet: &[(NodeRecord, MachinePresence)],
 ) -> Vec<(MachineEffect, String)> {
-    let (followed, peer) = ((app(), Channel::stable()), PeerId::from_bytes(&[1; 8]).expect("a valid length"));
+    let followed = (app(), Channel::stable());
+    let peer = PeerId::from_bytes(&[1; 8]).expect("a valid length");
     let after = apply(view, &followed.0, &followed.1, change, at(5)).expect("granted").policy;
     let machines = fleet.iter().map(|(node, presence)| (&peer, node, *presence));
     let impact = PolicyChange { view, followed: &followed, after: &after }.impact(machines);
@@ -92,7 +93,8 @@ fn two_offers() -> CatalogView {
 #[test]
 fn a_rollback_names_the_machines_that_cannot_follow() {
     let new = |name| machine(name, "", Some("1.1.0"));
-    let (mut held, mut arm) = (new("held"), new("arm"));
+    let mut held = new("held");
+    let mut arm = new("arm");
     held.products[0].1.is_held = true;
     arm.status.platform = "linux-aarch64".parse().ok();
     let behind = (machine("behind", "", Some("1.0.0")), Connected);
@@ -120,7 +122,8 @@ fn a_rollback_warns_of_update_clients_that_cannot_downgrade() {
     ] {
         let mut view = two_offers();
         let target = Arc::make_mut(&mut view.releases[0]);
-        (target.file_name, target.id.platform) = (file.parse().expect("a name"), Platform::any());
+        target.file_name = file.parse().expect("a name");
+        target.id.platform = Platform::any();
         target.attributes.extend(attribute.map(|key| (key.to_owned(), String::new())));
         let changed =
             apply(&view, &app(), &Channel::stable(), &ChannelChange::Rollback { to: None }, at(5)).expect("granted");
@@ -141,7 +144,10 @@ fn a_yank_counts_who_keeps_the_release_and_who_does_not_get_it() {
 fn an_update_client_gets_the_newest_offer_that_has_reached_it_and_that_it_can_take() {
     let mut policy = offering_in_stages(version("1.2.0"), "ring=lab@now,100@+1d", at(0));
     policy.offers.splice(..0, ["1.0.0", "1.1.0"].map(|number| Offer::to_all(version(number), at(0))));
-    let (view, product, channel, platform) = (view(policy), app(), Channel::stable(), Platform::any());
+    let view = view(policy);
+    let product = app();
+    let channel = Channel::stable();
+    let platform = Platform::any();
     for (label, runs, unusable, expected) in [
         ("", None, None, Some("1.1.0")),
         ("", None, Some("1.1.0"), Some("1.0.0")),
@@ -149,8 +155,12 @@ fn an_update_client_gets_the_newest_offer_that_has_reached_it_and_that_it_can_ta
         ("ring=lab", Some("1.0.0"), Some("1.2.0"), Some("1.1.0")),
         ("ring=lab", Some("1.1.0"), Some("1.2.0"), None),
     ] {
-        let (labels, runs) = (&parse_label(label).into_iter().collect(), runs.map(version));
-        let (product, channel, platform, unusable) = (&product, &channel, &platform, unusable.map(version));
+        let labels = &parse_label(label).into_iter().collect();
+        let runs = runs.map(version);
+        let product = &product;
+        let channel = &channel;
+        let platform = &platform;
+        let unusable = unusable.map(version);
         let unusable = unusable.as_slice();
         let client = UpdateClient { product, channel, platform, version: runs.as_ref(), id: None, labels, unusable };
         let offered = Engine::offer(&view, &client, at(5)).expect("fresh").map(|release| release.id.version.clone());

@@ -104,7 +104,10 @@ impl PlannedMachine {
     fn plan_in(&self, situation: LocalSituation<'_>) -> Plan {
         let mut view = view_of(self.releases.clone(), self.policy.clone());
         view.floors.extend(self.floor.clone().map(|floor| (app(), floor)));
-        let (product, channel, platform, labels) = (app(), Channel::stable(), Platform::any(), Labels::new());
+        let product = app();
+        let channel = Channel::stable();
+        let platform = Platform::any();
+        let labels = Labels::new();
         let input = PlanInput {
             node_id: Some(b"node"),
             installed: self.installed.as_ref().map(|installed| &installed.version),
@@ -270,7 +273,8 @@ fn a_rollback_to_a_yanked_release_or_below_the_floor_needs_force() {
 
 #[test]
 fn a_probation_ends_with_a_yank_and_not_with_a_halt() {
-    let (machine, new) = (PlannedMachine::new(Some("1.1.0"), vec![good("1.1.0"), halted("1.2.0")]), tree("1.2.0"));
+    let machine = PlannedMachine::new(Some("1.1.0"), vec![good("1.1.0"), halted("1.2.0")]);
+    let new = tree("1.2.0");
     let action = |machine: &PlannedMachine, cause| machine.plan_in(LocalSituation::Probation(cause, &new)).action;
     assert_eq!(action(&machine, InstallCause::Update), None);
     let back = (InstallCause::YankRollback, PlanAction::RollBack(Some(tree("1.1.0"))));

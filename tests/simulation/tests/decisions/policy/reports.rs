@@ -342,7 +342,8 @@ fn a_rate_limited_node_waits_and_then_reports_everything_at_once() {
     for n in 0..60 {
         let channel = format!("c{n}").parse().expect("a name");
         let device = DeviceKey { product: app(), channel, name: "one".to_owned() };
-        let (artifact, outcome) = (Digest::of(b"1.0.0"), InstallOutcome::Began);
+        let artifact = Digest::of(b"1.0.0");
+        let outcome = InstallOutcome::Began;
         let report = DeviceReport { device, version: version("1.0.0"), artifact, outcome, text: String::new() };
         let effects = node.engine.handle(Input::Device(DeviceInput::Reported(report)), node.now);
         messages += products(effects).len();
@@ -366,7 +367,9 @@ fn the_devices_of_a_node_have_one_vote_and_it_remembers_how_their_installs_ended
     };
     assert_eq!(tell(DeviceInput::Polled(device("one"))), (0, None), "there is nothing to remember yet");
     let mut say = |name: &str, outcome: InstallOutcome| {
-        let (device, version, artifact) = (device(name), version("1.0.0"), Digest::of(b"1.0.0"));
+        let device = device(name);
+        let version = version("1.0.0");
+        let artifact = Digest::of(b"1.0.0");
         tell(DeviceInput::Reported(DeviceReport { device, version, artifact, outcome, text: String::new() }))
     };
     assert_eq!(say("one", InstallOutcome::Began), (1, Some(InstallOutcome::Began)));

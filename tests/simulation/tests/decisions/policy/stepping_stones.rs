@@ -203,7 +203,8 @@ fn a_stage_opens_for_its_share_and_for_others_with_every_release() {
         };
         (0..2_000).filter(is_first).collect()
     };
-    let (one, two) = (canaries("1.1.0"), canaries("1.2.0"));
+    let one = canaries("1.1.0");
+    let two = canaries("1.2.0");
     // Standard deviation 13; five of them.
     assert!((135..265).contains(&one.len()) && (135..265).contains(&two.len()), "{} {}", one.len(), two.len());
     assert!(one.intersection(&two).count() < 60, "about a tenth of a tenth");

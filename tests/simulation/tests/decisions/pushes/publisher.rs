@@ -108,7 +108,8 @@ fn a_node_whose_neighbours_send_nothing_dials_the_seed_of_its_ticket() {
         config.ticket = Some(repository.ticket(vec![format!("/ip4/192.0.2.99/tcp/1/p2p/{named}")]));
     });
     node.wait(1_000);
-    let (peer, reason) = (named.clone(), "nobody is there".to_owned());
+    let peer = named.clone();
+    let reason = "nobody is there".to_owned();
     node.swarm(SwarmInput::DialFailed { peer, addresses: Vec::new(), reason, refusal: None });
     for n in 1..=13 {
         node.connect_as(n, true, member());
@@ -136,7 +137,8 @@ fn a_node_whose_neighbours_send_nothing_dials_the_seed_of_its_ticket() {
 fn patch(seed: &PushSeed, to: Digest) -> (Patch, Arc<Manifest>) {
     let (file, manifest) = release("app", "0.0.0", b"a patch");
     let from = seed.engine.catalog().expect("a seed has a set").releases[0].artifact;
-    let (product, manifest_ref) = (product(), file.manifest);
+    let product = product();
+    let manifest_ref = file.manifest;
     let length = file.length;
     (
         Patch {

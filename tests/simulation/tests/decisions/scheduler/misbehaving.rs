@@ -7,7 +7,8 @@ const MAX_CORRUPTED: u32 = 12;
 
 #[test]
 fn a_corrupt_seed_is_identified_and_no_other_peer_is_banned() {
-    let (peers, length) = (8, 16 * MIB);
+    let peers = 8;
+    let length = 16 * MIB;
     let mut model = SwarmModel::new(plain(length, 7), HostProfile::new(FAST));
     let liar = model.second_seed(HostProfile { behaviour: HostBehaviour::Corrupt, ..HostProfile::new(FAST) });
     for _ in 0..peers {
@@ -23,7 +24,8 @@ fn a_corrupt_seed_is_identified_and_no_other_peer_is_banned() {
 /// A crowd of eight, numbered as returned, and four more with this behaviour, of which two hold everything from the
 /// start.
 fn with_attackers(behaviour: HostBehaviour, random_seed: u64) -> (SwarmModel, Vec<usize>, Vec<usize>) {
-    let (length, rate) = (34 * MIB, 20 * MBIT);
+    let length = 34 * MIB;
+    let rate = 20 * MBIT;
     let mut model = SwarmModel::new(plain(length, random_seed), HostProfile::new(rate));
     let stranger = HostProfile { behaviour, ..HostProfile::new(rate) };
     let mut strangers: Vec<usize> = (0..2).map(|_| model.complete_peer(stranger)).collect();
@@ -58,14 +60,16 @@ fn honest_neighbours_of_polluters_lose_little_speed() {
         honest.iter().filter_map(|peer| model.done_us(*peer)).max().expect("all are done")
     };
     let all_us = |behaviour| (1..=20).map(|random_seed| took_us(behaviour, random_seed)).sum::<u64>();
-    let (spoilt, honest) = (all_us(HostBehaviour::Pollutes), all_us(HostBehaviour::Honest));
+    let spoilt = all_us(HostBehaviour::Pollutes);
+    let honest = all_us(HostBehaviour::Honest);
     // The uploads of the four are missing, a third of all uplinks; hardly anything else is.
     assert!(spoilt * 4 <= honest * 5, "{spoilt} us with spoilers, {honest} us with as many honest ones");
 }
 
 #[test]
 fn a_few_honest_peers_among_misbehaving_ones_of_all_kinds_finish() {
-    let (length, rate) = (34 * MIB, 20 * MBIT);
+    let length = 34 * MIB;
+    let rate = 20 * MBIT;
     let honest = HostProfile::new(rate);
     let [rotten, spoils, silent, refuses] =
         [HostBehaviour::Corrupt, HostBehaviour::Pollutes, HostBehaviour::Silent, HostBehaviour::Refuses]
@@ -87,7 +91,8 @@ fn a_few_honest_peers_among_misbehaving_ones_of_all_kinds_finish() {
 
 #[test]
 fn neighbours_that_never_answer_lose_their_blocks() {
-    let (peers, length) = (8, 16 * MIB);
+    let peers = 8;
+    let length = 16 * MIB;
     let mut model = SwarmModel::new(plain(length, 9), HostProfile::new(FAST));
     for number in 0..peers {
         let behaviour = if number % 4 == 0 { HostBehaviour::Silent } else { HostBehaviour::Honest };

@@ -15,7 +15,9 @@ fn two_sites(peers: usize, length: u64, link: u64, random_seed: u64) -> SwarmMod
 
 #[test]
 fn a_site_behind_a_link_of_two_megabits_takes_little_longer_than_the_link() {
-    let (peers, length, link) = (15, 16 * MIB, 2 * MBIT);
+    let peers = 15;
+    let length = 16 * MIB;
+    let link = 2 * MBIT;
     let mut model = two_sites(peers, length, link, 1);
     let report = finish(&mut model, 2 * peers, length * 1_000_000 / link);
     assert!(report.complete && report.ratio() < 1.25 && report.crossed < 1.25, "{report:?}");
@@ -24,11 +26,14 @@ fn a_site_behind_a_link_of_two_megabits_takes_little_longer_than_the_link() {
 #[test]
 #[expect(clippy::cast_precision_loss, reason = "ratios for people")]
 fn pieces_that_take_seconds_each_cross_a_link_about_once() {
-    let (peers, link, length) = (5, MBIT / 2, 256 * MIB);
+    let peers = 5;
+    let link = MBIT / 2;
+    let length = 256 * MIB;
     let mut model = two_sites(peers, length, link, 1);
     assert!(!model.run_until(200_000_000, SwarmModel::all_done));
     let parts = || (peers + 1..=2 * peers).map(|peer| model.progress(peer));
-    let (least, most) = (parts().fold(1.0, f64::min), parts().fold(0.0, f64::max));
+    let least = parts().fold(1.0, f64::min);
+    let most = parts().fold(0.0, f64::max);
     let crossed = model.crossed() as f64 / length as f64;
     assert!(crossed < 1.2 * least, "{crossed} copies crossed, {least} to {most} are there");
     let could = 200.0 * link as f64 / length as f64;
@@ -48,7 +53,9 @@ fn the_site_of_the_seed_does_not_wait_for_pieces_that_the_other_is_getting() {
 #[test]
 #[expect(clippy::cast_precision_loss, reason = "ratios for people")]
 fn a_site_whose_nodes_die_goes_on_and_fetches_little_again() {
-    let (peers, length, link) = (15, 16 * MIB, 20 * MBIT);
+    let peers = 15;
+    let length = 16 * MIB;
+    let link = 20 * MBIT;
     let mut model = two_sites(peers, length, link, 1);
     let bound = length * 1_000_000 / link;
     let survivors = [2 * peers - 1, 2 * peers];
@@ -58,7 +65,8 @@ fn a_site_whose_nodes_die_goes_on_and_fetches_little_again() {
     }
     let done = |model: &SwarmModel| survivors.iter().all(|peer| model.done_us(*peer).is_some());
     assert!(model.run_until(2 * bound, done), "{:?}", survivors.map(|peer| model.progress(peer)));
-    let (took, crossed) = (model.now_us() as f64 / bound as f64, model.crossed() as f64 / length as f64);
+    let took = model.now_us() as f64 / bound as f64;
+    let crossed = model.crossed() as f64 / length as f64;
     assert!(took < 1.6 && crossed < 1.6, "{took} bounds, {crossed} copies crossed");
 }
 
@@ -85,7 +93,9 @@ fn silent_and_slow_hosts_of_another_site_do_not_keep_a_site_from_the_others_ther
 /// Most of what is lost is the start, of some round trips.
 #[test]
 fn an_office_far_from_its_seed_fills_the_link_to_it() {
-    let (peers, length, uplink) = (50, 16 * MIB, 10 * MBIT);
+    let peers = 50;
+    let length = 16 * MIB;
+    let uplink = 10 * MBIT;
     let mut world = plain(length, 5);
     world.latency_us = 100_000;
     world.between_sites = Some(uplink);
@@ -99,7 +109,8 @@ fn an_office_far_from_its_seed_fills_the_link_to_it() {
 
 /// A site of eight behind a fast link to a seed and eight more, and two at the site that claim everything.
 fn beside(claims: HostProfile) -> SwarmReport {
-    let (peers, length) = (16, 16 * MIB);
+    let peers = 16;
+    let length = 16 * MIB;
     let mut world = plain(length, 17);
     world.neighbours = 2 * peers;
     let mut model = SwarmModel::new(world, HostProfile::new(FAST));
@@ -122,7 +133,8 @@ fn near_neighbours_that_claim_everything_and_send_nothing_cost_a_pause() {
 
 #[test]
 fn a_slow_host_at_a_site_does_not_hold_it_to_its_pace() {
-    let (peers, length) = (8, 16 * MIB);
+    let peers = 8;
+    let length = 16 * MIB;
     for slow in 1..=peers / 2 {
         let mut world = plain(length, 19);
         world.neighbours = 2 * peers;

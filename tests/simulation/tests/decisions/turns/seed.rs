@@ -242,7 +242,8 @@ fn a_machine_of_another_product_blocks_no_rolling_update() {
     let mut seed = TurnSeed::new(open());
     let other: updraft_protocol::names::Product = "other".parse().expect("a name");
     seed.connect_as(4, member_with(TicketClaims { products: [other.clone()].into(), ..claims("acme") }));
-    let (channel, version) = (Channel::stable(), Version::new(1, 0, 0));
+    let channel = Channel::stable();
+    let version = Version::new(1, 0, 0);
     assert!(seed.exchange(4, ControlMessage::AskTurn { product: other, channel, version, has_begun: true }).0);
     assert_eq!(seed.request(1), Ok(()));
 }

@@ -76,8 +76,11 @@ impl RevocationPlan {
                     plan.warnings.push(format!("nobody knows here with which ticket {name} has joined, so that it is still open; close it at the seed: `updraft revoke --ticket NAME --keep-machines`"));
                 }
             }
-            if let Some(claims) = claims.filter(|_| !request.keep_ticket) {
-                let (name, number) = (claims.ticket.clone(), claims.number);
+            if !request.keep_ticket
+                && let Some(claims) = claims
+            {
+                let name = claims.ticket.clone();
+                let number = claims.number;
                 // Others of the name of a ticket for one machine may still be waiting for theirs.
                 let closed = claims
                     .once
@@ -173,7 +176,7 @@ impl Runtime {
 
     /// A peer knows who is connected, and only a seed knows names.
     fn known_machines(&self, names: &[String]) -> BTreeMap<PeerId, Known> {
-        let own = Some(self.peer_id.clone()).filter(|_| self.config.role == NodeRole::Seed);
+        let own = if self.config.role == NodeRole::Seed { Some(self.peer_id.clone()) } else { None };
         let seeds = self.engine.listed_seeds().iter().cloned().chain(own);
         let seeds = seeds.map(|peer| (peer, Known { is_seed: true, ..Known::default() }));
         let gone = self.engine.revoked().notices().values().filter_map(|notice| match &notice.target {

@@ -123,7 +123,9 @@ impl<'a> FleetSnapshot<'a> {
             return None;
         }
         let contact = (self.contact)(peer, node);
-        let (mut is_found, mut state, mut runs) = (false, None, None);
+        let mut is_found = false;
+        let mut state = None;
+        let mut runs = None;
         for entry in self.products(node, contact, filter.request) {
             state = Some(state.map_or(entry.status.state, |worst: MachineState| worst.min(entry.status.state)));
             if filter.matches_entry(node, Some(&entry), None) {

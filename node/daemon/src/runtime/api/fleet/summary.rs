@@ -20,8 +20,9 @@ type StatusCounts = BTreeMap<Arc<StatusGroup>, u64>;
 pub(super) fn channels(counters: &FleetCounters) -> Vec<FleetChannel> {
     let followed = counters.channels.iter().filter(|(_, count)| !count.groups.is_empty());
     let summary = followed.map(|(followed, count)| {
-        let (counts, reasons, installed) =
-            (counts(&count.groups), reasons(&count.groups), install_curve(&count.installed));
+        let counts = counts(&count.groups);
+        let reasons = reasons(&count.groups);
+        let installed = install_curve(&count.installed);
         FleetChannel { product: followed.0.clone(), channel: followed.1.clone(), counts, reasons, installed }
     });
     summary.collect()
@@ -64,7 +65,9 @@ pub(super) fn reasons(kinds: &StatusCounts) -> Vec<ReasonRow> {
 pub(super) fn install_curve(installed: &BTreeMap<UtcTime, u64>) -> Vec<(UtcTime, u64)> {
     let all: u64 = installed.values().sum();
     let step = all.div_ceil(MAX_POINTS).max(1);
-    let (mut points, mut sum, mut next) = (Vec::new(), 0, 1);
+    let mut points = Vec::new();
+    let mut sum = 0;
+    let mut next = 1;
     for (at, nodes) in installed {
         sum += nodes;
         if sum >= next || sum == all {

@@ -119,7 +119,8 @@ fn machines_are_found_by_what_they_are() {
 
 #[test]
 fn no_machine_hides_behind_one_that_has_its_id_for_a_name() {
-    let (hidden, named_so) = (peer(1), peer(2));
+    let hidden = peer(1);
+    let named_so = peer(2);
     for id in [hidden.short(), hidden.to_string()] {
         assert_eq!(unique_match(vec![hidden.clone(), named_so.clone()], &id), Ok(hidden.clone()));
     }

@@ -44,8 +44,9 @@ fn targets(engine: &Engine, request: &RevokeRequest) -> Result<Vec<RevocationTar
     }
     let is_named = |target: &&RevocationTarget| matches!(target, RevocationTarget::Ticket { name, .. } if request.ticket.as_ref() == Some(name));
     targets.extend(engine.revoked().notices().values().map(|notice| &notice.target).filter(is_named).cloned());
-    targets
-        .extend(engine.unconfirmed_revocations().filter(|_| request.unconfirmed).map(|notice| notice.target.clone()));
+    if request.unconfirmed {
+        targets.extend(engine.unconfirmed_revocations().map(|notice| notice.target.clone()));
+    }
     if targets.is_empty() {
         return Err(ErrorBody::new(ErrorCode::NothingToDo, "there is no such revocation"));
     }

@@ -55,7 +55,9 @@ impl CommandRunner {
     }
 
     pub(super) fn activate(&self, transaction: String, activation: Activation, context: HookContext, is_first: bool) {
-        let (storage, dir, root) = (self.storage.clone(), self.install_dir.clone(), PathBuf::from(&self.directory));
+        let storage = self.storage.clone();
+        let dir = self.install_dir.clone();
+        let root = PathBuf::from(&self.directory);
         *lock(&self.activated_at) = SystemTime::now();
         match activation.starter {
             StartMethod::Node => self.replaced.cancel(),
@@ -83,7 +85,8 @@ impl CommandRunner {
         context: HookContext,
     ) {
         // The lock is taken here, so that steps run in the order of their effects.
-        let (dir, lock) = (self.install_dir.clone(), self.step_lock.clone().blocking_lock_owned());
+        let dir = self.install_dir.clone();
+        let lock = self.step_lock.clone().blocking_lock_owned();
         self.spawn(async move {
             let activation_ms = settings.activation.as_ref().map_or(0, |activation| activation.timeout_ms);
             let step_ms = settings.steps.as_ref().map_or(0, |steps| steps.timeout_ms);
@@ -103,7 +106,9 @@ impl CommandRunner {
         context: HookContext,
         is_first: bool,
     ) {
-        let (storage, dir, root) = (self.storage.clone(), self.install_dir.clone(), PathBuf::from(&self.directory));
+        let storage = self.storage.clone();
+        let dir = self.install_dir.clone();
+        let root = PathBuf::from(&self.directory);
         let step_lock = self.step_lock.clone();
         let started = *lock(&self.activated_at);
         let timeout_ms = settings.health.as_ref().map_or(0, |policy| policy.timeout_ms);
@@ -115,10 +120,12 @@ impl CommandRunner {
             let mut result = ended.unwrap_or_else(|_| CheckResult::failed("the health check did not end"));
             drop(guard);
             let is_command = matches!(settings.starter(), Some(StartMethod::Command(_)));
-            if let Some(reason) = result.failure.as_mut().filter(|_| is_command)
+            if is_command
+                && let Some(reason) = result.failure.as_mut()
                 && blocking(move || disk_state::has_program_ended(&storage.state, &root, &settings)).await
             {
-                (*reason, result.has_crashed) = (format!("its program has ended: {reason}"), true);
+                *reason = format!("its program has ended: {reason}");
+                result.has_crashed = true;
             }
             if is_first && result.failure.is_none() {
                 accept_changes(dir).await;
@@ -130,7 +137,9 @@ impl CommandRunner {
     /// Runs a command in the background and sends its result to the engine. A stopping node does not wait for the
     /// command: the journal records that it began.
     pub(super) fn spawn(&self, command: impl Future<Output = InstallResponse> + Send + 'static) {
-        let (done, stop, directory) = (self.done.clone(), self.stop.clone(), self.directory.clone());
+        let done = self.done.clone();
+        let stop = self.stop.clone();
+        let directory = self.directory.clone();
         spawn(async move {
             tokio::select! {
                 () = stop.cancelled() => {}

@@ -24,16 +24,20 @@ impl InstallWorker {
         hook: PreInstallHook,
         subject: HookContext,
     ) {
-        let (storage, directory, max_delay_s) = (self.storage.clone(), self.directory.clone(), hook.max_defer_s);
+        let storage = self.storage.clone();
+        let directory = self.directory.clone();
+        let max_delay_s = hook.max_defer_s;
         self.commands.spawn(async move {
             let CommandOutcome { result, output, .. } =
                 updraft_installer::run_pre_install_hook(Path::new(&directory), &hook, &subject).await;
-            let (now, is_refused) = (wall_clock(), result.is_err());
+            let now = wall_clock();
+            let is_refused = result.is_err();
             let since = blocking(move || {
                 let refused = if is_refused { release_dir.as_str() } else { "" };
                 refused_since(&storage.state, &directory, refused, max_delay_s, now)
             });
-            let (since, until) = (since.await, parse_until(&output, now));
+            let since = since.await;
+            let until = parse_until(&output, now);
             let result = result.map_err(|reason| HookDeferral { reason, since, until });
             InstallResponse::HookEnded { transaction, result, output }
         });

@@ -31,10 +31,13 @@ impl InstallWorker {
 
     /// Stops a product and removes its files and database records. Returns the paths of the files that remain.
     pub(super) fn remove(&self, activation: Option<&Activation>) -> Result<Vec<String>, String> {
-        let (root, state) = (Path::new(&self.directory), &self.storage.state);
+        let root = Path::new(&self.directory);
+        let state = &self.storage.state;
         let text = |error: updraft_installer::InstallError| error.to_string();
         let forgotten = |forgotten: Result<(), StateError>| forgotten.map_err(|error| error.to_string());
-        if let Some(activation) = activation.filter(|_| self.install_dir.current().is_some()) {
+        if let Some(activation) = activation
+            && self.install_dir.current().is_some()
+        {
             if activation.starter == StartMethod::Node && updraft_installer::started_this_process(root, activation) {
                 self.install_dir.remove_current().map_err(text)?;
                 forgotten(state.forget_install(root))?;

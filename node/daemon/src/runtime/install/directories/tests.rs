@@ -135,7 +135,8 @@ fn committed(text: &str) -> AttemptOutcome {
 }
 
 fn switch() -> InstallJob {
-    let (transaction, release_dir) = ("one".to_owned(), "missing".to_owned());
+    let transaction = "one".to_owned();
+    let release_dir = "missing".to_owned();
     InstallJob::Install(InstallEffect::Switch { transaction, release_dir, is_new: true })
 }
 
@@ -238,7 +239,8 @@ async fn what_follows_a_hold_waits_until_it_is_written() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_directory_unpacks_at_a_time_and_holds_up_no_health_check() {
     let mut fixture = Fixture::new();
-    let (busy, ill) = (fixture.directory("busy"), fixture.directory("ill"));
+    let busy = fixture.directory("busy");
+    let ill = fixture.directory("ill");
     let release = Arc::new(fixture.release());
     let unpacking = fixture.installs.unpacking.clone().try_acquire_owned().expect("nobody unpacks yet");
     let stage = InstallEffect::Stage {

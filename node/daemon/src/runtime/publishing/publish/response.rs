@@ -62,13 +62,17 @@ pub(super) fn publish_view(
 /// Describes the staged rollout of the published release; `None` if all machines may install it now.
 pub(super) fn stages(request: &PublishRequest, view: &CatalogView, now: UtcTime) -> Option<String> {
     let policy = view.channels.get(&(request.product.clone(), request.channel.clone()))?;
-    let offer = policy.offer(&request.version).filter(|_| policy.pause.is_none())?;
+    let offer = policy.offer(&request.version)?;
+    if policy.pause.is_some() {
+        return None;
+    }
     (!policy.is_complete(offer, now)).then(|| rollout_text(policy, offer, now))
 }
 
 /// Returns a warning if the release's channel is paused, because no machine then installs the release.
 pub(super) fn pause_warning(request: &PublishRequest, view: &CatalogView) -> Option<String> {
-    let (product, channel) = (&request.product, &request.channel);
+    let product = &request.product;
+    let channel = &request.channel;
     let pause = view.channels.get(&(product.clone(), channel.clone()))?.pause.as_ref()?;
     let why = pause.reason.as_ref().map(|why| format!(" ({why})")).unwrap_or_default();
     Some(format!(

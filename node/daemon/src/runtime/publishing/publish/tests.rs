@@ -23,7 +23,8 @@ async fn catalog(node: &RunningNode) -> Arc<CatalogView> {
 async fn a_new_product_belongs_to_the_publisher_that_was_first() {
     let (scratch, node) = seed(&[]).await;
     let (reply, _client) = reply::channel();
-    let (reply, product): (_, Product) = (Arc::new(reply), "app".parse().expect("a name"));
+    let reply = Arc::new(reply);
+    let product: Product = "app".parse().expect("a name");
     let keys = KeyStore::at(scratch.path().join("publishers"));
     let mut ids = Vec::new();
     for label in ["first", "second"] {
@@ -44,13 +45,17 @@ async fn any_number_of_publishers_may_sign_at_the_same_time() {
     let product: Product = "app".parse().expect("a name");
     let (scratch, node) = seed(std::slice::from_ref(&product)).await;
     let (reply, _client) = reply::channel();
-    let (reply, keys) = (Arc::new(reply), PublisherKeys::at(&scratch.path().join("keys"), None).expect("the keys"));
+    let reply = Arc::new(reply);
+    let keys = PublisherKeys::at(&scratch.path().join("keys"), None).expect("the keys");
     let version =
         |view: Arc<CatalogView>| view.trusted.role(&RoleName::releases(&product)).map_or(0, |role| role.version);
     let before = version(catalog(&node).await);
     let sign = |_| {
-        let (event_loop, reply, keys) = (node.event_loop.clone(), reply.clone(), keys.clone());
-        let (product, versions) = (product.clone(), Vec::new());
+        let event_loop = node.event_loop.clone();
+        let reply = reply.clone();
+        let keys = keys.clone();
+        let product = product.clone();
+        let versions = Vec::new();
         let renewal = RetireRequest { product, versions, keep: None, dry_run: false, key: None };
         tokio::spawn(PublishSession { event_loop, reply, keys }.retire(renewal))
     };

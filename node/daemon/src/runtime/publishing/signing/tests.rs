@@ -33,7 +33,9 @@ async fn a_change_takes_two_syncs_and_the_seed_answers_meanwhile() {
     let places = [data_dir.join("metadata"), data_dir.join("targets")];
     let (begins, begun) = oneshot::channel();
     let (goes_on, may_go_on) = mpsc::sync_channel(1);
-    let (begins, may_go_on, count) = (Mutex::new(Some(begins)), Mutex::new(may_go_on), Arc::new(AtomicUsize::new(0)));
+    let begins = Mutex::new(Some(begins));
+    let may_go_on = Mutex::new(may_go_on);
+    let count = Arc::new(AtomicUsize::new(0));
     let counted = count.clone();
     steps::listen(move |step| {
         let (DiskStep::SyncFile(path) | DiskStep::SyncDir(path)) = step else { return };

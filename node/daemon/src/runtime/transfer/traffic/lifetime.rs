@@ -63,7 +63,8 @@ impl LifetimeTraffic {
     /// artifact belongs to, or that a patch produces.
     fn add(&mut self, now: TrafficSample, release: impl Fn(&Digest) -> Option<ReleaseInfo>) {
         let before = std::mem::replace(&mut self.seen, now);
-        let (view, now) = (&mut self.view, &self.seen);
+        let view = &mut self.view;
+        let now = &self.seen;
         let delta = |count: fn(&TrafficView) -> u64| count(&now.all).saturating_sub(count(&before.all));
         view.bytes_from_peers += delta(|all| all.bytes_from_peers);
         view.bytes_from_seed += delta(|all| all.bytes_from_seed);
@@ -73,7 +74,8 @@ impl LifetimeTraffic {
         let mut rest = delta(|all| all.bytes_out + all.bytes_out_http);
         for (artifact, (sent, begun)) in &now.artifacts {
             let (sent_before, begun_before) = before.artifacts.get(artifact).copied().unwrap_or_default();
-            let (sent, begun) = (sent.saturating_sub(sent_before), begun.saturating_sub(begun_before));
+            let sent = sent.saturating_sub(sent_before);
+            let begun = begun.saturating_sub(begun_before);
             if sent + begun > 0
                 && let Some((product, version, length)) = release(artifact)
             {

@@ -24,8 +24,8 @@ fn report_all(fleet: &mut TestFleet, machines: &[usize], outcome: InstallOutcome
 #[test]
 fn the_successes_of_one_ticket_hide_no_failures_of_another() {
     let mut fleet = TestFleet::new(0, 0);
-    let (own, invented) =
-        (join(&mut fleet, "own", TicketRole::Machine, 5), join(&mut fleet, "acme", TicketRole::Machine, 50));
+    let own = join(&mut fleet, "own", TicketRole::Machine, 5);
+    let invented = join(&mut fleet, "acme", TicketRole::Machine, 50);
     fleet.publish(1, "100@now");
     report_all(&mut fleet, &invented, InstallOutcome::Installed);
     report_all(&mut fleet, &own[..2], InstallOutcome::Failed);

@@ -56,7 +56,10 @@ impl SuperSeeding {
         dead_ends: &[(&PeerId, &SeedRecipient)],
         context: &SeedingContext<'_>,
     ) -> bool {
-        let Some(index) = context.manifest.index(piece).filter(|_| !dead_ends.is_empty()) else { return false };
+        let Some(index) = context.manifest.index(piece) else { return false };
+        if dead_ends.is_empty() {
+            return false;
+        }
         let holders = dead_ends.iter().filter(|(_, recipient)| recipient.got_piece(context.manifest, index)).count();
         self.open_by_piece[piece as usize] == 0 && holders >= context.availability.peers(piece) as usize
     }

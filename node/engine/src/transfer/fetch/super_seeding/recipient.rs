@@ -104,8 +104,12 @@ impl SeedRecipient {
 
     /// Resets the state when the neighbour begins to want pieces.
     pub(super) fn begin(&mut self, position: u64, now_ms: u64) {
-        (self.wants, self.is_slow, self.position) = (true, false, position);
-        (self.confirmed_ms, self.last_have_ms, self.peer_piece_ms) = (now_ms, now_ms, now_ms);
+        self.wants = true;
+        self.is_slow = false;
+        self.position = position;
+        self.confirmed_ms = now_ms;
+        self.last_have_ms = now_ms;
+        self.peer_piece_ms = now_ms;
         self.response = ResponseTime::default();
     }
 

@@ -34,7 +34,9 @@ impl ParoleFixture {
         let mut fetch = PieceScheduler::new(me(), false, SmallRng::seed_from_u64(3));
         assert!(fetch.add(artifact, manifest.clone(), have));
         let _ = fetch.want(artifact, 0);
-        let (open, parts, wrong) = (VecDeque::new(), BTreeMap::new(), BTreeMap::new());
+        let open = VecDeque::new();
+        let parts = BTreeMap::new();
+        let wrong = BTreeMap::new();
         let mut bed =
             Self { fetch, artifact, manifest, open, parts, corrupt: wrong, complete: false, now_ms: STARTED_MS };
         for n in 1..=neighbours {

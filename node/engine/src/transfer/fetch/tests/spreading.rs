@@ -80,7 +80,8 @@ fn others_wait_only_once_for_a_neighbour_that_reaches_nobody_but_the_seed() {
         let mut builder = ManifestBuilder::new();
         builder.update(&vec![release; 16 * 16 * 1024]);
         let manifest = Arc::new(builder.finish().expect("not empty"));
-        let (count, handle) = (manifest.piece_count(), u32::from(release));
+        let count = manifest.piece_count();
+        let handle = u32::from(release);
         let artifact = *manifest.artifact();
         assert!(fetch.add(artifact, manifest.clone(), Bitmap::full(count)));
         let start_ms = u64::from(release) * 10_000;
@@ -91,7 +92,8 @@ fn others_wait_only_once_for_a_neighbour_that_reaches_nobody_but_the_seed() {
             effects.extend(fetch.on_control(peer, announce, start_ms).effects);
         }
         // All request the pieces that are revealed to them. The first and the second one exchange theirs.
-        let (mut passed_on, mut now_ms) = (BTreeSet::new(), start_ms);
+        let mut passed_on = BTreeSet::new();
+        let mut now_ms = start_ms;
         while passed_on.len() < count as usize {
             let Some(effect) = effects.pop_front() else {
                 now_ms += 20;

@@ -58,7 +58,8 @@ impl ArtifactTransfer {
             return None;
         }
         let state = self.peers.get(peer)?;
-        let (class, leaves) = (state.class, state.block_leaves());
+        let class = state.class;
+        let leaves = state.block_leaves();
         let on_parole = self.suspects.is_on_parole(peer);
         let block = self
             .pick_begun(peer, leaves, now_ms)
@@ -234,8 +235,11 @@ impl ArtifactTransfer {
             let fits = |block: &BlockRange| {
                 let is_sooner =
                     mine.eta_ms(u64::from(block.length), now_ms) * Tuning::MIN_SPEEDUP + margin_ms < theirs_ms;
-                let piece =
-                    self.manifest.piece_at(block.offset).filter(|_| is_sooner && self.request_count(*block) == Some(1));
+                let piece = if is_sooner && self.request_count(*block) == Some(1) {
+                    self.manifest.piece_at(block.offset)
+                } else {
+                    None
+                };
                 piece.is_some_and(|piece| self.may_request(peer, piece.get(), now_ms).is_ok())
             };
             let open = state.outstanding.iter().filter(|(block, _)| fits(block));

@@ -47,8 +47,10 @@ fn neighbours_get_equal_bytes_whatever_their_block_size() {
         let Some((peer, length)) = serve(&mut uploads, now_ms) else { break };
         *bytes.entry(peer).or_insert(0) += length;
         let of = |peer: &PeerId| bytes.get(peer).copied().unwrap_or(0);
-        let (least, most) = (peers.iter().map(of).min(), peers.iter().map(of).max());
-        let (least, most) = (least.expect("four"), most.expect("four"));
+        let least = peers.iter().map(of).min();
+        let most = peers.iter().map(of).max();
+        let least = least.expect("four");
+        let most = most.expect("four");
         assert!(most - least <= 1 << 20, "{least} and {most}");
     }
     assert_eq!(bytes.values().copied().collect::<Vec<u64>>(), [8 << 20; 4]);

@@ -50,9 +50,12 @@ async fn old_credentials_serve_during_an_outage_until_they_expire() {
 
 #[tokio::test]
 async fn a_web_identity_and_a_container_show_the_current_token_and_never_use_the_instance_role() {
-    let (scratch, service) = (tempfile::tempdir().expect("a directory"), service().await);
-    let (file, url) = (scratch.path().join("token"), service.url());
-    let (path, agent) = (file.to_str().expect("UTF-8"), format!("{url}container"));
+    let scratch = tempfile::tempdir().expect("a directory");
+    let service = service().await;
+    let file = scratch.path().join("token");
+    let url = service.url();
+    let path = file.to_str().expect("UTF-8");
+    let agent = format!("{url}container");
     for variables in [
         [
             ("AWS_WEB_IDENTITY_TOKEN_FILE", path),

@@ -95,7 +95,8 @@ fn forward_proxy(server: SocketAddr) -> SocketAddr {
         }
         let mut there = TcpStream::connect(server)?;
         client.write_all(b"HTTP/1.1 200 Connected\r\n\r\n")?;
-        let (mut from, mut to) = (client.try_clone()?, there.try_clone()?);
+        let mut from = client.try_clone()?;
+        let mut to = there.try_clone()?;
         std::thread::spawn(move || {
             let copied = std::io::copy(&mut from, &mut to);
             // The other direction ends with this one.
@@ -122,7 +123,8 @@ fn a_machine_behind_an_http_proxy_joins_and_installs_a_release_and_the_next() {
     publish("1.0.0");
     let proxy = forward_proxy(over_tls(seed.http(), &path("ca.pem")));
     // No node listens at the only address of the ticket.
-    let (nowhere, url) = ("/ip4/127.0.0.1/tcp/1", format!("https://{NAME}/"));
+    let nowhere = "/ip4/127.0.0.1/tcp/1";
+    let url = format!("https://{NAME}/");
     let ticket = seed.json(["ticket", "--address", nowhere, "--web-seed", &url]);
     let ticket = ticket["ticket"].as_str().expect("the contract says so").to_owned();
     let subscription = format!("app={}", path("app").display());

@@ -22,7 +22,8 @@ fn schedule_of(plan: RolloutPlan) -> RolloutSchedule {
 }
 
 fn change_of(command: ChannelCommand, named: ReleaseNumber) -> ChannelChange {
-    let (version, unchanged) = (version_of(named), ChannelSettings::default());
+    let version = version_of(named);
+    let unchanged = ChannelSettings::default();
     let selectors = |ring: DeploymentRing| [format!("ring={}", ring.label()).parse().expect("a selector")].into();
     match command {
         ChannelCommand::SetPlan(plan) => {
@@ -105,7 +106,8 @@ impl HistoryDriver {
             if let [platform] = platforms {
                 build.id.platform = platform_of(*platform);
             }
-            let min_from = number.0.checked_sub(1).filter(|_| spec.needs_previous).map(ReleaseNumber).map(version_of);
+            let min_from =
+                if spec.needs_previous { number.0.checked_sub(1).map(ReleaseNumber).map(version_of) } else { None };
             let irreversible_since = spec.is_irreversible.then(|| version_of(number));
             let build = Release {
                 path: build.id.path(&build.file_name),

@@ -38,7 +38,8 @@ impl HistoryDriver {
         let claims = TicketClaims { member_for_s: spec.is_short_lived.then_some(MEMBERSHIP_S), ..claims("machines") };
         let node =
             self.network.add_configured(&self.repository, &claims, (spec.needs_assignment, spec.has_steps), |config| {
-                (config.platform, config.settings.labels) = (platform_of(spec.platform), labels_of(spec.ring));
+                config.platform = platform_of(spec.platform);
+                config.settings.labels = labels_of(spec.ring);
                 config.settings.maintenance.windows = if spec.has_windows { maintenance_windows() } else { Vec::new() };
             });
         for (release, _) in self.model.releases().filter(|(_, health)| !health.works_on(machine)) {
@@ -68,7 +69,8 @@ impl HistoryDriver {
             return;
         }
         self.log(TranscriptEntry::Action(machine, action));
-        let (product, version) = (product(), None);
+        let product = product();
+        let version = None;
         // The model is not told of a refusal: it decides by itself what a command means.
         match action {
             MachineAction::Hold => {

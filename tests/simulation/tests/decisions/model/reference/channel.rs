@@ -59,7 +59,8 @@ impl ChannelOffer {
     }
 
     pub(super) fn open_next(&mut self) {
-        (self.stage, self.pass) = (self.stage + 1, None);
+        self.stage = self.stage + 1;
+        self.pass = None;
     }
 }
 

@@ -23,7 +23,7 @@ impl ReferenceModel {
     pub(in crate::model) fn set_presence(&mut self, machine: MachineId, is_on: bool, is_reachable: bool) {
         let host = &mut self.machines[machine.0];
         let was_seen = host.is_connected(self.now_ms).then_some(self.now_ms);
-        host.lost_ms = host.lost_ms.or(was_seen).filter(|_| !is_reachable && self.seed_since_ms.is_some());
+        host.lost_ms = if !is_reachable && self.seed_since_ms.is_some() { host.lost_ms.or(was_seen) } else { None };
         host.on_since_ms = is_on.then(|| host.on_since_ms.unwrap_or(self.now_ms));
         host.reachable_since_ms = is_reachable.then(|| host.reachable_since_ms.unwrap_or(self.now_ms));
     }
@@ -63,7 +63,8 @@ impl ReferenceModel {
     pub(in crate::model) fn begin_install_now(&mut self, machine: MachineId, head_version: u64) {
         let forced = self.known_channel(head_version).newest_unyanked();
         let host = &mut self.machines[machine.0];
-        (host.forced, host.attempted_ms) = (forced, self.now_ms);
+        host.forced = forced;
+        host.attempted_ms = self.now_ms;
     }
 
     /// Notes that no command is waiting on a machine. One that has returned must have no further effect.
@@ -90,8 +91,11 @@ impl ReferenceModel {
             beliefs.push(host.committed);
         }
         let works = |release: &ReleaseNumber| self.releases[release.0].spec.health.works_on(machine);
-        (host.current, host.committed) = (found, found.filter(works));
-        (host.recovery, host.attempt, host.was_tampered_with) = (Some(beliefs), None, true);
+        host.current = found;
+        host.committed = found.filter(works);
+        host.recovery = Some(beliefs);
+        host.attempt = None;
+        host.was_tampered_with = true;
         host.note_change(self.now_ms);
         for release in &mut self.releases {
             release.results[machine.0].forget();

@@ -74,7 +74,9 @@ impl MachineModel {
     /// counts as committed.
     pub(super) fn strand_if_past_return(&mut self, now_ms: u64) {
         if self.is_past_return() || self.is_stranded {
-            (self.committed, self.is_stranded, self.was_stranded) = (None, true, true);
+            self.committed = None;
+            self.is_stranded = true;
+            self.was_stranded = true;
             self.note_change(now_ms);
         }
     }
@@ -103,7 +105,9 @@ impl ReferenceModel {
 
     pub(in crate::model) fn drained(&mut self, machine: MachineId, head_version: u64) {
         let host = &mut self.machines[machine.0];
-        (host.is_in_service, host.drained_ms, host.drain_head_version) = (false, self.now_ms, Some(head_version));
+        host.is_in_service = false;
+        host.drained_ms = self.now_ms;
+        host.drain_head_version = Some(head_version);
     }
 
     pub(in crate::model) fn migrated(&mut self, machine: MachineId, release: ReleaseNumber) {
@@ -118,7 +122,8 @@ impl ReferenceModel {
             && self.release(release).spec.health.works_on(machine);
         self.report((!is_ready && host.recovery.is_none()).then_some(RuleViolation::WrongStep { machine, release }));
         let host = &mut self.machines[machine.0];
-        (host.is_in_service, host.drain_head_version) = (true, None);
+        host.is_in_service = true;
+        host.drain_head_version = None;
     }
 
     /// Checks that a machine whose service works is back in its load balancer.

@@ -18,13 +18,17 @@ impl ReferenceModel {
     }
 
     fn check_attempt(&self, host: &MachineModel) -> Option<RuleViolation> {
-        let attempt = host.attempt.filter(|_| host.has_run(host.attempted_ms, INSTALL_DEADLINE_MS, self.now_ms))?;
+        let attempt = host.attempt?;
+        if !host.has_run(host.attempted_ms, INSTALL_DEADLINE_MS, self.now_ms) {
+            return None;
+        }
         Some(RuleViolation::StuckAttempt { machine: host.id, release: attempt.release })
     }
 
     /// Checks that a machine has the newest release that it can have, or none if the product is not assigned.
     fn check_target(&self, host: &MachineModel) -> Option<RuleViolation> {
-        let (machine, runs) = (host.id, host.current);
+        let machine = host.id;
+        let runs = host.current;
         let view = MachineView { model: self, host, known: &self.channel, committed: host.committed };
         if !view.wants_product() {
             let must_remove = runs.is_some() && !host.holds.everything && self.channel.pause.is_none();
@@ -93,7 +97,8 @@ impl ReferenceModel {
 
     /// Checks that the fleet view shows a failure of the newest release, also while the machine retries it.
     pub(in crate::model) fn check_shown_failure(&mut self, machine: MachineId, shows_failure: impl FnOnce() -> bool) {
-        let (host, release) = (&self.machines[machine.0], self.channel.newest());
+        let host = &self.machines[machine.0];
+        let release = self.channel.newest();
         let is_standing = self.release(release).on(host).reported() == Some(false)
             && !self.channel.yanked.contains(&release)
             && MachineView { model: self, host, known: &self.channel, committed: host.committed }.wants_product()
@@ -114,8 +119,10 @@ impl ReferenceModel {
 
     /// Time in which the newest release must reach all machines of a fleet without faults; `None` if it need not.
     pub(in crate::model) fn rollout_deadline_ms(&self) -> Option<u64> {
-        let (channel, newest) = (&self.channel, self.channel.newest());
-        let (release, offer) = (self.release(newest), channel.offers[&newest]);
+        let channel = &self.channel;
+        let newest = self.channel.newest();
+        let release = self.release(newest);
+        let offer = channel.offers[&newest];
         let is_willing = |host: &MachineModel| {
             MachineView { model: self, host, known: channel, committed: host.committed }.wants_product()
                 && release.spec.health.works_on(host.id)

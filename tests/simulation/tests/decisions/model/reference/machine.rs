@@ -140,7 +140,8 @@ impl MachineModel {
     }
 
     pub(super) fn note_change(&mut self, now_ms: u64) {
-        (self.changed_ms, self.is_settled) = (now_ms, false);
+        self.changed_ms = now_ms;
+        self.is_settled = false;
     }
 
     /// Whether the node has run for `length_ms` without a break, counted from `since_ms` at the earliest.

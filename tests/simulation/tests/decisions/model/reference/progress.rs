@@ -128,7 +128,7 @@ impl OfferBounds {
 
     /// The result that the seed certainly counts for the open stages.
     fn counted(&self, share: &ShareBounds) -> Option<bool> {
-        share.reported.filter(|_| share.stages.iter().all(|stage| *stage <= self.offer.stage))
+        if share.stages.iter().all(|stage| *stage <= self.offer.stage) { share.reported } else { None }
     }
 
     /// Whether the open stage needs a success even without machines: it is the first or the last.
@@ -193,13 +193,13 @@ impl OfferBounds {
     }
 
     fn may_be_proven(&self, now_ms: u64) -> bool {
-        let pass = self.offer.pass.filter(|_| self.offer.is_last_stage());
+        let pass = if self.offer.is_last_stage() { self.offer.pass } else { None };
         pass.is_some_and(|pass| pass.earliest_ms + self.proof_ms() <= now_ms + ROUNDING_TOLERANCE_MS)
             && 2 * count(&self.shares, |share| share.may_have_passed) >= count(&self.shares, |share| share.must_count)
     }
 
     fn must_be_proven(&self, now_ms: u64) -> bool {
-        let pass = self.offer.pass.filter(|_| self.offer.is_last_stage());
+        let pass = if self.offer.is_last_stage() { self.offer.pass } else { None };
         pass.is_some_and(|pass| pass.at_ms + self.proof_ms() + ROUNDING_TOLERANCE_MS <= now_ms)
             && 2 * count(&self.shares, |share| share.reported == Some(true))
                 >= count(&self.shares, |share| share.may_count)
@@ -222,7 +222,9 @@ impl OfferBounds {
 
 impl ReferenceModel {
     fn share_bounds(&self, release: &ReleaseModel, offer: &ChannelOffer, host: &MachineModel) -> Option<ShareBounds> {
-        let (percentile, results, rings) = (release.percentile(host)?, release.on(host), host.reported_rings());
+        let percentile = release.percentile(host)?;
+        let results = release.on(host);
+        let rings = host.reported_rings();
         // A failed step counts for the release that it leads to.
         let steps = &self.releases[..release.min_from().map_or(0, |_| release.number.0)];
         let may_have_failed = results.may_have_failed || steps.iter().any(|step| step.on(host).has_ever_failed);
@@ -321,7 +323,9 @@ impl ReferenceModel {
         if !self.is_listed(release) {
             return wrong;
         }
-        let (bounds, channel, now_ms) = (self.offer_bounds(release), &self.channel, self.now_ms);
+        let bounds = self.offer_bounds(release);
+        let channel = &self.channel;
+        let now_ms = self.now_ms;
         let mut offer = bounds.offer;
         let violation = if signed.is_halted && !offer.is_halted {
             offer.is_halted = true;
@@ -347,16 +351,17 @@ impl ReferenceModel {
             (!bounds.may_pass()).then_some(RuleViolation::UnearnedStage { release })
         } else if !signed.has_passed && offer.has_worked() {
             offer.pass = None;
-            wrong.clone().filter(|_| !bounds.may_be_failing() || bounds.must_be_proven(now_ms))
+            if !bounds.may_be_failing() || bounds.must_be_proven(now_ms) { wrong.clone() } else { None }
         } else {
             None
         };
         self.channel.offers.insert(release, offer);
-        violation.or(wrong.filter(|_| signed != offer.as_signed()))
+        violation.or(if signed == offer.as_signed() { None } else { wrong })
     }
 
     fn may_drop(&self, release: ReleaseNumber) -> bool {
-        let (channel, offer) = (&self.channel, self.channel.offers[&release]);
+        let channel = &self.channel;
+        let offer = self.channel.offers[&release];
         // A machine needs a good release for its platform, and a second one to roll back to.
         let is_covered = |platform| {
             let has_build = |newer: &ReleaseNumber| self.release(*newer).spec.builds.build_for(platform).is_some();

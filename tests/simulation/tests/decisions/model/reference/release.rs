@@ -36,12 +36,15 @@ impl MachineResults {
 
     /// Notes an event that the seed may count as a failure.
     pub(super) fn cast_doubt(&mut self) {
-        (self.may_have_failed, self.has_ever_failed, self.last) = (true, true, None);
+        self.may_have_failed = true;
+        self.has_ever_failed = true;
+        self.last = None;
     }
 
     /// Notes that the machine may report any of its earlier results again, or none.
     pub(super) fn forget(&mut self) {
-        (self.may_have_failed, self.last) = (self.has_ever_failed, None);
+        self.may_have_failed = self.has_ever_failed;
+        self.last = None;
     }
 }
 
@@ -74,7 +77,7 @@ impl ReleaseModel {
 
     /// The lowest release from which a machine may update to this one.
     pub(super) fn min_from(&self) -> Option<ReleaseNumber> {
-        self.number.0.checked_sub(1).filter(|_| self.spec.needs_previous).map(ReleaseNumber)
+        if self.spec.needs_previous { self.number.0.checked_sub(1).map(ReleaseNumber) } else { None }
     }
 
     /// A machine's rollout percentile; `None` if the release has no build for it.

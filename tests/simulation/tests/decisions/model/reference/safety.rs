@@ -57,7 +57,8 @@ impl MachineView<'_> {
 
     /// The reason for which the machine must not run a release, whatever the rollout is.
     fn release_bar(self, release: ReleaseNumber) -> Option<InstallBar> {
-        let (known, holds) = (self.known, &self.host.holds);
+        let known = self.known;
+        let holds = &self.host.holds;
         first_bar([
             (!self.wants_product(), InstallBar::Assignment),
             (known.yanked.contains(&release), InstallBar::Yanked),
@@ -71,7 +72,8 @@ impl MachineView<'_> {
 
     /// The reason for which an offer is not for the machine. A window or a turn only delays it.
     fn offer_bar(self, target: ReleaseNumber) -> Option<InstallBar> {
-        let (known, host) = (self.known, self.host);
+        let known = self.known;
+        let host = self.host;
         let Some(offer) = known.offers.get(&target) else { return Some(InstallBar::NotOffered) };
         let is_reached = |percentile| offer.stage_of(host.spec.ring, percentile) <= offer.stage;
         let is_reached = self.model.release(target).percentile(host).is_some_and(is_reached);
@@ -111,7 +113,7 @@ impl MachineView<'_> {
         let is_step = Some(release) > self.committed && further.any(|target| bar_towards(target).is_none());
         self.release_bar(release)
             .or(self.is_too_old_for(release).then_some(InstallBar::SkippedStep))
-            .or_else(|| bar_towards(release).filter(|_| !is_step))
+            .or_else(|| if is_step { None } else { bar_towards(release) })
     }
 }
 
@@ -149,7 +151,8 @@ impl ReferenceModel {
         } else if is_recovery {
             let host = &mut self.machines[machine.0];
             host.recovery.get_or_insert_default().push(host.committed);
-            (host.committed, host.attempt) = (Some(release), None);
+            host.committed = Some(release);
+            host.attempt = None;
         } else if is_revert || host.attempt.is_some_and(|attempt| attempt.release != release) {
             let from = host.current.filter(|from| !is_revert || !must_leave(from));
             self.report(from.map(|from| RuleViolation::NeedlessRevert { machine, from }));
@@ -161,21 +164,24 @@ impl ReferenceModel {
             self.begin_attempt(machine, release, drain_head_version.unwrap_or(head_version));
         }
         let host = &mut self.machines[machine.0];
-        (host.current, host.attempted_ms, host.migrated) = (Some(release), self.now_ms, None);
+        host.current = Some(release);
+        host.attempted_ms = self.now_ms;
+        host.migrated = None;
         host.min_release = host.min_release.max(irreversible_since);
         host.end_outage(self.now_ms);
     }
 
     fn begin_attempt(&mut self, machine: MachineId, release: ReleaseNumber, head_version: u64) {
-        let (known, host) = (&self.known_channel(head_version), &self.machines[machine.0]);
+        let known = &self.known_channel(head_version);
+        let host = &self.machines[machine.0];
         let view = MachineView { model: self, host, known, committed: host.committed };
         let mut beliefs = host.recovery.iter().flatten();
         let is_believed =
             beliefs.any(|committed| MachineView { committed: *committed, ..view }.install_bar(release).is_none());
         let has_turn = view.needs_turn();
         let is_out_of_turn = has_turn && self.is_out_of_turn(view, head_version);
-        let bar =
-            view.install_bar(release).filter(|_| !is_believed).or(is_out_of_turn.then_some(InstallBar::OutOfTurn));
+        let bar = if is_believed { None } else { view.install_bar(release) };
+        let bar = bar.or(is_out_of_turn.then_some(InstallBar::OutOfTurn));
         self.report(bar.map(|bar| RuleViolation::ForbiddenInstall(machine, release, bar)));
         self.releases[release.0].results[machine.0].has_begun = true;
         let host = &mut self.machines[machine.0];
@@ -214,7 +220,9 @@ impl ReferenceModel {
         let left = host.current.filter(|current| *current != target).or(believed.last().copied()).unwrap_or(target);
         let between = known.listed().filter(|other| target < *other && *other < left && !known.yanked.contains(other));
         host.holds.releases.extend(between.chain([left]));
-        (host.committed, host.attempt, host.is_rolling_back) = (Some(target), None, false);
+        host.committed = Some(target);
+        host.attempt = None;
+        host.is_rolling_back = false;
         host.note_change(self.now_ms);
         for release in believed.into_iter().chain([left]) {
             self.releases[release.0].results[machine.0].cast_doubt();
@@ -230,7 +238,8 @@ impl ReferenceModel {
         head_version: u64,
     ) {
         let host = &self.machines[machine.0];
-        let (is_recovery, works) = (host.recovery.is_some(), self.release(release).spec.health.works_on(machine));
+        let is_recovery = host.recovery.is_some();
+        let works = self.release(release).spec.health.works_on(machine);
         if passed && !is_recovery && self.known_channel(head_version).yanked.contains(&release) {
             self.report(Some(RuleViolation::YankedCommit { machine, release }));
         }
@@ -245,9 +254,12 @@ impl ReferenceModel {
         self.report((passed != works).then_some(RuleViolation::WrongVerdict { machine, release, passed }));
         self.releases[release.0].record(machine, passed, self.now_ms);
         let host = &mut self.machines[machine.0];
-        (host.attempt, host.attempted_ms) = (None, self.now_ms);
+        host.attempt = None;
+        host.attempted_ms = self.now_ms;
         if passed {
-            (host.committed, host.recovery, host.is_stranded) = (Some(release), None, false);
+            host.committed = Some(release);
+            host.recovery = None;
+            host.is_stranded = false;
             host.note_change(self.now_ms);
         } else {
             host.strand_if_past_return(self.now_ms);
@@ -259,9 +271,10 @@ impl ReferenceModel {
 
     /// Checks and adopts the removal of the product. One that runs is removed as carefully as it is updated.
     pub(in crate::model) fn removed(&mut self, machine: MachineId, head_version: u64) {
-        let (known, host) = (self.known_channel(head_version), &self.machines[machine.0]);
-        let (view, runs) =
-            (MachineView { model: self, host, known: &known, committed: host.committed }, host.committed.is_some());
+        let known = self.known_channel(head_version);
+        let host = &self.machines[machine.0];
+        let view = MachineView { model: self, host, known: &known, committed: host.committed };
+        let runs = host.committed.is_some();
         let needs_turn = view.needs_turn() && host.attempt.is_none();
         let bar = first_bar([
             (view.wants_product(), InstallBar::Assignment),
@@ -272,8 +285,13 @@ impl ReferenceModel {
         ]);
         self.report(bar.map(|bar| RuleViolation::ForbiddenRemoval(machine, bar)));
         let host = &mut self.machines[machine.0];
-        (host.current, host.committed, host.attempt, host.holds) = (None, None, None, MachineHolds::default());
-        (host.attempted_ms, host.min_release, host.is_stranded) = (self.now_ms, None, false);
+        host.current = None;
+        host.committed = None;
+        host.attempt = None;
+        host.holds = MachineHolds::default();
+        host.attempted_ms = self.now_ms;
+        host.min_release = None;
+        host.is_stranded = false;
         host.drain_head_version = None;
         host.end_outage(self.now_ms);
         host.note_change(self.now_ms);
@@ -304,7 +322,9 @@ impl ReferenceModel {
         if !works {
             host.begin_outage(self.now_ms);
         }
-        (host.committed, host.attempt, host.recovery) = (None, None, None);
+        host.committed = None;
+        host.attempt = None;
+        host.recovery = None;
         host.note_change(self.now_ms);
     }
 }

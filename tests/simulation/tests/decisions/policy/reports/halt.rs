@@ -105,7 +105,9 @@ fn a_stage_without_a_result_raises_one_alarm_unless_its_machines_wait_for_their_
         publisher.set_channel(&ChannelPolicy { has_reports: true, ..policy }, at(1));
         let signed = publisher.sign(at(1));
         let _announced = seed.engine.handle(Input::Published { head: signed.head, files: signed.files }, seed.now);
-        let (product, channel, gate) = (app(), Channel::stable(), gate.to_owned());
+        let product = app();
+        let channel = Channel::stable();
+        let gate = gate.to_owned();
         let closed = vec![ClosedGate { product, channel, gate, reason: String::new(), opens_at: None }];
         seed.connect(2);
         seed.receive(2, NodeStatus { closed, labels: parse_label("ring=lab").into_iter().collect(), ..follows(None) });
