@@ -163,9 +163,7 @@ impl ProductRecord {
     /// The failure of a release that stays in place, because no older one can read its data.
     pub fn irreversible_failure(&self) -> Option<&InstallResult> {
         let runs = self.runs.as_ref()?;
-        if self.min_version.is_none() {
-            return None;
-        }
+        self.min_version.as_ref()?;
         self.results.iter().find(|result| result.has_failed && result.version == *runs)
     }
 

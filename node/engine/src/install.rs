@@ -332,8 +332,8 @@ impl Subscription {
             }
             result.record_in(&mut self.results);
         }
-        entry.last = self.last.clone();
-        entry.results = self.results.clone();
+        entry.last.clone_from(&self.last);
+        entry.results.clone_from(&self.results);
         self.journal = Some(JournalEntry { outcome: None, ..entry.clone() });
         self.effects.push(Effect::Journal(Box::new(entry)));
     }
@@ -414,8 +414,8 @@ impl Subscription {
         let version = to.version.clone();
         let text = format!("{command} of {} said: {output}", to.version);
         if !output.is_empty() && *last != text && *count < MAX_OUTPUTS {
-            *last = text.clone();
-            *count = *count + 1;
+            last.clone_from(&text);
+            *count += 1;
             self.emit(EventKind::CommandOutput, version, text);
         }
     }

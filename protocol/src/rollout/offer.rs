@@ -98,7 +98,7 @@ impl Offer {
     /// Opens the next stage, if there is one.
     pub fn open_next(&mut self, at: UtcTime) {
         if self.open < self.stages.len() {
-            self.open = self.open + 1;
+            self.open += 1;
             self.opened_at = at;
             self.passed_at = None;
         }

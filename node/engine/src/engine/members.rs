@@ -324,7 +324,7 @@ impl Engine {
                 || grant.claims.role.is_operator()
                 || members.revoked.supersedes(&self.config.me, grant.serial)
         };
-        let claim = if grant.is_none_or(needs_ticket) { members.claim.as_ref().cloned() } else { None };
+        let claim = if grant.is_none_or(needs_ticket) { members.claim.clone() } else { None };
         let name = if grant.is_none() && claim.is_some() { self.config.settings.name.clone() } else { None };
         let policy = AdmissionPolicy {
             repository: self.config.repository,

@@ -207,7 +207,7 @@ pub fn apply(
         ChannelChange::Advance { version } => editor.advance(version.as_ref())?,
         ChannelChange::Progress(progress) => {
             editor.policy = progress.next.clone();
-            editor.changes = progress.changes.clone();
+            editor.changes.clone_from(&progress.changes);
         }
         ChannelChange::Yank { version, undo: false } => editor.yank(version)?,
         ChannelChange::Yank { version, undo: true } => editor.undo_yank(version)?,
@@ -300,7 +300,7 @@ impl PolicyEditor<'_> {
         for ((product, channel), policy) in &self.view.channels {
             let is_this = product == self.product && channel == self.channel;
             if !is_this {
-                for other in policy.turns.iter() {
+                for other in &policy.turns {
                     let is_same = |group: &&RollingGroup| (&group.key, &group.value) == (&other.key, &other.value);
                     let is_meant = self.before.turns.iter().chain(groups).any(|group| is_same(&group));
                     if is_meant && groups.iter().find(is_same).is_none_or(|group| group.at_once > other.at_once) {

@@ -312,7 +312,7 @@ pub(crate) fn cheapest_chain(
     let mut length = 0;
     while length == 0 || !is_base(&reached) {
         if length < MAX_CHAIN {
-            for index in leading_to.remove(&reached).unwrap_or_default().into_iter() {
+            for index in leading_to.remove(&reached).unwrap_or_default() {
                 queue.extend(cost(&view.patches[index]).map(|more| (bytes.saturating_add(more), length + 1, index)));
             }
         }

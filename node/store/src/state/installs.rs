@@ -61,7 +61,7 @@ impl DirectoryReleases {
             self.kept.insert(0, installed.clone());
             self.kept.truncate(MAX_KEPT);
             self.installed = Some(installed.clone());
-            self.previous = previous.clone();
+            self.previous.clone_from(previous);
             // A rollback to a release does not prove that its artifact is good.
             if outcome.kind == EventKind::Installed {
                 self.quarantine.remove(&installed.artifact);

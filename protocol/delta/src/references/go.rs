@@ -70,7 +70,7 @@ pub(super) fn find(chunk: &SearchChunk<'_>, old: &mut OldReader, found: &mut Vec
     while at < chunk.begin_before && at + 4 <= chunk.end_by {
         let position = chunk.position + at as u32;
         if let Some(reached) = next.filter(|&next| next <= position) {
-            function = function + 1;
+            function += 1;
             start = reached;
             next = functions.description_after(function, old);
             tables = FunctionTable::table_count(start, old);

@@ -49,7 +49,7 @@ impl StoredState {
         if let Some(AttemptOutcome { installed, quarantine, .. }) = &line.outcome {
             if let Some((installed, previous)) = installed {
                 install.installed = Some(installed.clone());
-                install.previous = previous.clone();
+                install.previous.clone_from(previous);
                 install.proven.push(installed.clone());
             }
             install.quarantine.extend(quarantine.clone());

@@ -116,7 +116,7 @@ impl ActiveLimits {
         if self.is_metered {
             // The end of a window still counts, because it changes the cap for HTTP clients.
             self.current.upload.bytes_per_second = Some(0);
-            self.current.upload.why = "metered network".to_owned();
+            "metered network".clone_into(&mut self.current.upload.why);
         }
         (!first && before != self.current).then_some(before)
     }

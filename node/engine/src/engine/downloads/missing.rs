@@ -35,7 +35,7 @@ impl ReleaseSearch {
         if missing != self.missing {
             *self = Self { missing, number: 0, since_ms: now_ms };
         } else if now_ms >= self.since_ms + interval_ms {
-            self.number = self.number + 1;
+            self.number += 1;
             self.since_ms = now_ms;
         }
         (now_ms < self.since_ms + SEARCH_TIMEOUT_MS).then_some(self.number)

@@ -247,7 +247,7 @@ impl Engine {
     fn emit_unhealthy(&mut self, peer: &PeerId, status: &NodeStatus, now: Now) {
         // This node has its own alarm.
         if *peer != self.config.me {
-            for (followed, record) in status.products.iter() {
+            for (followed, record) in &status.products {
                 let Some((fault, version)) = record.unhealthy.as_ref().zip(record.runs.clone()) else { continue };
                 let product = followed.0.clone();
                 let known = self.fleet().get(peer).and_then(|node| node.product(followed));

@@ -150,8 +150,8 @@ impl Engine {
             self.fleet().iter().filter(|(_, node)| group.covers(&node.status.labels) && has_say(node, &followed.0))
         {
             if let Some(has_failed) = offer.and_then(|offer| has_failed(node, followed, offer)) {
-                survey.failed = survey.failed + u64::from(has_failed);
-                survey.ended = survey.ended + 1;
+                survey.failed += u64::from(has_failed);
+                survey.ended += 1;
             }
             let is_unseen = offer.is_some_and(|offer| node.last_seen < offer.since && node.product(followed).is_some());
             let list = match self.presence(peer, node, now.wall) {

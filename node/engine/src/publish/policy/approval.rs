@@ -90,7 +90,7 @@ impl PolicyEditor<'_> {
     /// could install one as a step.
     pub(super) fn approve(&mut self, version: &Version, builds: &[Arc<Release>]) {
         if self.policy.needs_approval {
-            for build in builds.iter() {
+            for build in builds {
                 self.changes.push(format!("approved {}, sha256 {}", build.id, build.artifact));
                 if build.critical {
                     self.warnings.push(crate::legacy::critical_warning(&build.id));

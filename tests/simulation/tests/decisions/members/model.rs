@@ -254,7 +254,7 @@ impl AccessModel {
                 self.network.rotate_keys(&[RoleName::members()]);
                 self.run(1_000, |_| false);
                 self.backup = self.network.back_up_seed();
-                self.rotations = self.rotations + 1;
+                self.rotations += 1;
             }
             AccessStep::Recover { from_backup } => {
                 self.settle()?;
@@ -266,7 +266,7 @@ impl AccessModel {
                 }
                 self.thieves.insert(self.network.recover(&self.repository, since));
                 self.backup = self.network.back_up_seed();
-                self.rotations = self.rotations + 1;
+                self.rotations += 1;
             }
         }
         self.check_safety()

@@ -59,7 +59,7 @@ impl ChannelOffer {
     }
 
     pub(super) fn open_next(&mut self) {
-        self.stage = self.stage + 1;
+        self.stage += 1;
         self.pass = None;
     }
 }
