@@ -1,4 +1,4 @@
-//! Tests of all that happens before and after the calls of an engine. `tests/containers` runs real engines.
+//! Tests of all that happens before and after the calls of an engine. `tests/system/containers` runs real engines.
 
 use std::fs;
 use std::time::Instant;

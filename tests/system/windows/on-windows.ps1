@@ -2,7 +2,7 @@
 Shows on a real Windows what Wine cannot. `prepare` makes its programs. For a machine that you can spare, in a PowerShell of
 an administrator:
 
-    powershell -ExecutionPolicy Bypass -File tests\windows\on-windows.ps1 [-Programs target\windows-test] [-Kills 1000]
+    powershell -ExecutionPolicy Bypass -File tests\system\windows\on-windows.ps1 [-Programs target\windows-test] [-Kills 1000]
 
 Updraft must not be installed yet. The script makes an ordinary user, and removes it again. It has three parts:
 

@@ -13,7 +13,7 @@ function Set-Settings([string] $before = '', [string] $after = '') {
 Test-Section 'the first commands of the page make a service that installs a release' {
     Reset-Machine
     Publish-Editor 4.0.0
-    $page = Get-Content "$PSScriptRoot\..\..\docs\how-to\install-on-windows.md" -Raw
+    $page = Get-Content "$PSScriptRoot\..\..\..\docs\how-to\install-on-windows.md" -Raw
     $commands = [regex]::Match($page, '(?s)```powershell(.*?)```').Groups[1].Value
     $folder = (New-Item "$place\with a space" -ItemType Directory).FullName
     Copy-Item "$place\editor.ticket" $folder

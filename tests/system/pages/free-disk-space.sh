@@ -1,0 +1,4 @@
+page:free-disk-space() {
+    fleet
+    run peer
+}

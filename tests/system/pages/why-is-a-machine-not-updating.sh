@@ -1,0 +1,4 @@
+page:why-is-a-machine-not-updating() {
+    fleet
+    run peer
+}
