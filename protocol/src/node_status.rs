@@ -81,6 +81,9 @@ pub struct NodeStatus {
     /// The revision of the [overrides](crate::members::MachineOverrides) that the machine has applied.
     #[serde(default, skip_serializing_if = "is_default")]
     pub revision: u32,
+    /// Those overrides, for a seed that has lost them; `None` if there are none, and from a node with 0.2.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overrides: Option<Box<crate::members::MachineOverrides>>,
     /// The highest schema of patches that the node applies. Updraft 0.1.0 does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub patch_schema: Option<u64>,
@@ -96,8 +99,8 @@ pub struct NodeStatus {
 }
 
 impl NodeStatus {
-    /// Drops outputs, and then results and hints, until the status fits into a frame. The seed then still has the last
-    /// report of each product.
+    /// Drops overrides and outputs, and then results and hints, until the status fits into a frame. The seed then still
+    /// has the last report of each product.
     #[must_use]
     pub fn within_frame(mut self) -> Self {
         /// Bytes that a frame needs around the status.
@@ -112,6 +115,7 @@ impl NodeStatus {
             if length <= MAX_CONTROL_FRAME_BYTES as usize {
                 break;
             }
+            self.overrides = None;
             self.products.values_mut().for_each(reduce);
         }
         self

@@ -2,7 +2,9 @@
 //! with [`updraft_protocol::legacy`].
 
 use semver::Version;
+use updraft_protocol::members::{MachineOverrides, TicketClaims};
 use updraft_protocol::names::ReleaseId;
+use updraft_protocol::node_status::NodeStatus;
 
 use crate::io::DeviceRecord;
 
@@ -25,4 +27,50 @@ pub(crate) fn critical_warning(build: &ReleaseId) -> String {
     format!(
         "{build} is marked as critical; on this channel only machines with Updraft 0.1.0 skip their maintenance windows for it"
     )
+}
+
+/// Completes undelivered overrides that 0.2.0 has saved without a history. They replace the `reported` revision.
+pub(crate) fn add_replaced_revision(overrides: &mut MachineOverrides, reported: Option<u32>) {
+    if overrides.replaces.is_empty() {
+        overrides.replaces.extend(reported);
+    }
+}
+
+/// Infers the overrides of a machine with 0.2.0, which reports only their revision and their effect. A label or a hold
+/// that may be the machine's own counts as the seed's, so that none is lost.
+pub(crate) fn infer_overrides(
+    status: &NodeStatus,
+    claims: Option<&TicketClaims>,
+    known: &MachineOverrides,
+) -> MachineOverrides {
+    let mut labels = status.labels.clone();
+    labels.retain(|key, value| claims.is_none_or(|claims| claims.labels.get(key) != Some(value)));
+    let installs = || status.products.values().filter(|record| !record.is_for_devices);
+    let is_held =
+        installs().any(|record| record.is_held) && installs().all(|record| record.is_held || record.runs.is_none());
+    let hold = is_held.then(|| known.hold.clone().unwrap_or_else(|| "held from the seed".to_owned()));
+    MachineOverrides { revision: status.revision, labels, hold, ..known.clone() }
+}
+
+#[cfg(test)]
+mod tests {
+    use updraft_protocol::names::Channel;
+    use updraft_protocol::node_status::{ProductRecord, parse_label};
+
+    use super::*;
+
+    #[test]
+    fn inferred_overrides_keep_the_labels_and_the_hold() {
+        for is_held in [false, true] {
+            let followed = ("app".parse().expect("a name"), Channel::stable());
+            let status = NodeStatus {
+                revision: 7,
+                labels: parse_label("role=till").into_iter().collect(),
+                products: [(followed, ProductRecord { is_held, ..ProductRecord::default() })].into(),
+                ..NodeStatus::default()
+            };
+            let inferred = infer_overrides(&status, None, &MachineOverrides::default());
+            assert_eq!((inferred.revision, inferred.labels, inferred.hold.is_some()), (7, status.labels, is_held));
+        }
+    }
 }

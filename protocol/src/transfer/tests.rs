@@ -102,6 +102,7 @@ fn control() -> impl Strategy<Value = ControlMessage> {
                 ControlMessage::Status(Box::new(NodeStatus {
                     platform: (opens_at > 1).then(Platform::any),
                     revision: 0,
+                    overrides: None,
                     name: labels.keys().next().map(|key| label(key)),
                     labels: labels.iter().map(|(key, value)| (label(key), label(value))).collect(),
                     products: [((closed.product.clone(), closed.channel.clone()), record)].into(),
@@ -285,6 +286,7 @@ fn the_longest_status_fits_a_frame() {
     let status = NodeStatus {
         platform: Some(Platform::any()),
         revision: 0,
+        overrides: None,
         name: Some(quotes(0)),
         labels: (0..MAX_LABELS).map(|number| (quotes(number), quotes(0))).collect(),
         agent: Some(quotes(0)),

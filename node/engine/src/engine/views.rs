@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use updraft_protocol::digest::Digest;
 use updraft_protocol::names::{Channel, Platform, Product};
-use updraft_protocol::node_status::Labels;
+use updraft_protocol::node_status::{Label, Labels};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::release::Release;
 use updraft_protocol::time::UtcTime;
@@ -31,6 +31,15 @@ pub struct PeerView {
     pub link: LinkView,
     /// Whether the peer is exempt from bandwidth limits, because it is on the local network.
     pub lan_exempt: bool,
+}
+
+/// The state by which other tasks make offers to update clients, while the engine goes on.
+#[derive(Debug, Clone, Default)]
+pub struct EngineSnapshot {
+    /// [`Engine::braked_catalog`].
+    pub catalog: Option<Arc<CatalogView>>,
+    /// [`Engine::labels`].
+    pub labels: Arc<Labels>,
 }
 
 impl Engine {
@@ -128,6 +137,26 @@ impl Engine {
     /// The piece scheduler, which holds all transfers and their byte counts.
     pub fn fetch(&self) -> &PieceScheduler {
         &self.fetch
+    }
+
+    /// The name that this machine gives itself.
+    pub fn name(&self) -> Option<&Label> {
+        self.config.settings.name.as_ref()
+    }
+
+    /// The labels in effect: those from the seed, then those of the ticket, then those of the settings.
+    pub fn labels(&self) -> &Labels {
+        &self.labels
+    }
+
+    pub fn snapshot(&self) -> EngineSnapshot {
+        EngineSnapshot { catalog: self.braked_catalog().cloned(), labels: self.labels.clone() }
+    }
+
+    /// Whether nothing in `snapshot` has changed. Cheap enough to call after every input.
+    pub fn is_current(&self, snapshot: &EngineSnapshot) -> bool {
+        self.braked_catalog().map(Arc::as_ptr) == snapshot.catalog.as_ref().map(Arc::as_ptr)
+            && Arc::ptr_eq(&self.labels, &snapshot.labels)
     }
 
     /// The current settings.

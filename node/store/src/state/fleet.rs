@@ -43,7 +43,7 @@ impl StateDb {
         Ok(rows.filter_map(|(device, record)| Some((serde_json::from_str(&device).ok()?, record))).collect())
     }
 
-    /// Stores the `updated` node records and deletes the `removed` ones.
+    /// Stores the `updated` node records and deletes the `removed` ones. Overrides stay, because machines keep them too.
     ///
     /// # Errors
     ///
@@ -53,8 +53,7 @@ impl StateDb {
             for (peer, node) in updated {
                 facts::put(transaction, &format!("{NODE}{peer}"), &to_json(node))?;
             }
-            let mut keys = removed.iter().flat_map(|peer| [format!("{NODE}{peer}"), format!("{OVERRIDES}{peer}")]);
-            keys.try_for_each(|key| facts::remove(transaction, &key))
+            removed.iter().try_for_each(|peer| facts::remove(transaction, &format!("{NODE}{peer}")))
         })
     }
 

@@ -12,7 +12,7 @@ use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::ControlMessage;
 
 use crate::engine::Engine;
-use crate::engine::rollout::fleet::truncated_list;
+use crate::engine::seed::truncated_list;
 use crate::io::{Effect, EventKind, NodeRecord, Now, RevokedMachineRecord, SwarmEffect};
 use crate::peers::PeerSession;
 
@@ -314,7 +314,8 @@ impl Engine {
     /// Moves the revoked machines from a seed's fleet to its record of them.
     pub(in crate::engine) fn forget_revoked(&mut self) {
         let revoked = &self.members.revoked;
-        self.members.waiting.retain(|peer, machine| !revoked.is_revoked(peer, Some(&machine.claims)));
+        let Some(seed) = &mut self.seed else { return };
+        seed.drop_revoked_waiting(revoked);
         let gone = self.fleet().iter().filter(|(peer, node)| revoked.is_revoked(peer, node.claims.as_ref()));
         let gone: Vec<PeerId> = gone.map(|(peer, _)| peer.clone()).collect();
         for peer in gone {
@@ -325,8 +326,7 @@ impl Engine {
                 self.members.access.revoked_machines.insert(peer.clone(), RevokedMachineRecord { name, claims });
                 self.members.has_unsaved = true;
             }
-            self.fleet.registry.forget(&peer);
-            self.release_turn(&peer);
+            self.remove_machine(&peer);
         }
     }
 }

@@ -124,15 +124,16 @@ impl Engine {
         for ClosedGate { product, channel, .. } in &closed {
             products.entry((product.clone(), channel.clone())).or_default();
         }
-        let settings = &self.config.settings;
+        let overrides = self.own_overrides();
         let agent = self.config.agent.parse().ok();
         let products = products.into_iter().take(MAX_REPORTED_PRODUCTS).collect();
         NodeStatus {
-            name: settings.name.clone(),
-            labels: settings.labels.clone(),
+            name: self.name().cloned(),
+            labels: self.labels().clone(),
             agent,
             platform: Some(self.config.platform.clone()),
-            revision: self.own_overrides().revision,
+            revision: overrides.revision,
+            overrides: (overrides.revision != 0).then(|| Box::new(overrides.clone())),
             patch_schema: Some(RECOMPRESSING_SCHEMA),
             closed,
             products,
@@ -253,11 +254,7 @@ impl Engine {
         }
         let seeds = self.seeds();
         if self.config.is_seed {
-            let me = self.config.me.clone();
-            if !status.products.is_empty() {
-                self.fleet.registry.mark_seen(&me, now.wall);
-            }
-            self.record_status(&me, status.clone(), now);
+            self.record_own_status(status.clone(), now);
         } else if seeds.is_empty() {
             let is_failure = |effect: &Effect| matches!(effect, Effect::Event(event) if matches!(event.kind, EventKind::InstallFailed | EventKind::Unhealthy));
             let delay_ms = if self.has_install_effects() { INSTALL_DELAY_MS } else { CHANGE_DELAY_MS };

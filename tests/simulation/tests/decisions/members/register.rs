@@ -184,8 +184,87 @@ fn the_labels_of_the_seed_precede_those_of_the_ticket_and_a_customer_has_no_othe
         network.disconnect(0);
         network.restart(node);
         assert_eq!(labels_of(&network, node), expected);
+        assert_eq!(*network.engine(node).snapshot().labels, expected);
         network.reconnect(0);
     }
+}
+
+fn set_label(network: &mut VirtualNetwork, node: usize, key: &str, value: &str) {
+    change(network, node, MachineChange::Label([(label(key), Some(label(value)))].into()));
+    network.run_until(1_000, |_| false);
+}
+
+/// Waits for the label `floor=2`, and asserts that the machine is still a till and held.
+fn assert_only_floor_is_added(network: &mut VirtualNetwork, node: usize) {
+    assert!(network.run_until(300_000, |n| labels_of(n, node).contains_key(&label("floor"))));
+    let own = network.engine(node).own_overrides();
+    assert_eq!(own.labels, Labels::from([(label("floor"), label("2")), (label("role"), label("till"))]));
+    assert!(own.hold.is_some());
+    assert_eq!(network.engine(0).overrides_of(network.id(node)), Some(own));
+}
+
+#[test]
+fn a_label_from_the_seed_outdates_the_snapshot() {
+    let (mut network, repository) = fleet(0);
+    let node = add_named(&mut network, &repository, "site");
+    network.run_until(10_000, |_| false);
+    let snapshot = network.engine(node).snapshot();
+    assert!(network.engine(node).is_current(&snapshot));
+    set_label(&mut network, node, "ring", "vip");
+    assert!(!network.engine(node).is_current(&snapshot));
+}
+
+#[test]
+fn a_forgotten_machine_keeps_its_overrides() {
+    let (mut network, repository) = fleet(0);
+    let node = add_named(&mut network, &repository, "till");
+    change(&mut network, node, MachineChange::Hold("repair".to_owned()));
+    set_label(&mut network, node, "role", "till");
+    network.power_off(node);
+    network.run_until(2_000, |_| false);
+    network.command(0, OperatorCommand::ForgetNode(network.id(node).clone()));
+    network.kill(0);
+    assert_eq!(name_of(&network, node), None);
+    network.power_on(node);
+    assert!(network.run_until(300_000, |n| name_of(n, node).is_some()));
+    set_label(&mut network, node, "floor", "2");
+    assert_only_floor_is_added(&mut network, node);
+}
+
+#[test]
+fn a_restored_seed_keeps_the_overrides_that_its_backup_lacks() {
+    for is_away in [false, true] {
+        let (mut network, repository) = fleet(0);
+        let node = add_named(&mut network, &repository, "till");
+        set_label(&mut network, node, "role", "spare");
+        let backup = network.back_up_seed();
+        change(&mut network, node, MachineChange::Hold("repair".to_owned()));
+        set_label(&mut network, node, "role", "till");
+        if is_away {
+            network.power_off(node);
+        }
+        network.start_seed_from(&backup, false);
+        network.run_until(120_000, |_| false);
+        set_label(&mut network, node, "floor", "2");
+        if is_away {
+            network.power_on(node);
+        }
+        assert_only_floor_is_added(&mut network, node);
+    }
+}
+
+#[test]
+fn a_machine_that_missed_many_changes_gets_the_last() {
+    let (mut network, repository) = fleet(0);
+    let node = add_named(&mut network, &repository, "till");
+    set_label(&mut network, node, "floor", "0");
+    network.power_off(node);
+    for floor in 1..40 {
+        set_label(&mut network, node, "floor", &floor.to_string());
+    }
+    change(&mut network, node, MachineChange::Label([(label("floor"), None)].into()));
+    network.power_on(node);
+    assert!(network.run_until(300_000, |n| labels_of(n, node).is_empty()));
 }
 
 #[test]

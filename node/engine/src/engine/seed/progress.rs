@@ -6,8 +6,8 @@ use semver::Version;
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::units::duration_text;
 
-use super::fleet::truncated_list;
 use crate::engine::Engine;
+use crate::engine::seed::truncated_list;
 use crate::engine::trust::signing::SigningReadiness;
 use crate::fleet::controller::{self, MIN_SOAK_TIME_S, OfferCondition, OfferResults};
 use crate::fleet::counters::ChannelKey;
@@ -38,7 +38,7 @@ struct WaitingStage {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct RolloutTracker {
+pub(super) struct RolloutTracker {
     requested: BTreeMap<ChannelKey, RequestedProgress>,
     /// The waiting stages by channel, version, and the time at which the stage opened.
     waiting: BTreeMap<(ChannelKey, Version, UtcTime), WaitingStage>,
@@ -97,7 +97,8 @@ impl Engine {
             if !may_sign {
                 continue;
             }
-            let before = self.rollouts.requested.remove(&followed);
+            let Some(seed) = &mut self.seed else { return };
+            let before = seed.rollouts.requested.remove(&followed);
             let Some(progress) = self.brake_progress(&followed).or(progress) else { continue };
             // A new halt or pause does not wait for the backoff of something else.
             let is_repeated = |before: &RequestedProgress| {
@@ -105,24 +106,27 @@ impl Engine {
                     && before.progress.next.pause == progress.next.pause
                     && before.progress.halted().eq(progress.halted())
             };
+            let Some(seed) = &mut self.seed else { return };
             let backoff_ms = match before.filter(is_repeated) {
                 Some(before) if now.mono_ms < before.retry_at_ms => {
-                    self.rollouts.requested.insert(followed, before);
+                    seed.rollouts.requested.insert(followed, before);
                     continue;
                 }
                 Some(before) => (2 * before.backoff_ms).min(MAX_SIGNING_BACKOFF_MS),
                 None => SIGNING_BACKOFF_MS,
             };
             let (product, channel) = followed.clone();
-            self.push(Effect::Progress { product, channel, progress: Box::new(progress.clone()) });
-            let requested = RequestedProgress { progress, retry_at_ms: now.mono_ms + backoff_ms, backoff_ms };
-            self.rollouts.requested.insert(followed, requested);
+            let requested =
+                RequestedProgress { progress: progress.clone(), retry_at_ms: now.mono_ms + backoff_ms, backoff_ms };
+            seed.rollouts.requested.insert(followed, requested);
+            self.push(Effect::Progress { product, channel, progress: Box::new(progress) });
         }
     }
 
     /// Raises one alarm for each stage that keeps the next one closed for longer than its soak time.
     fn check_stalls(&mut self, channels: &[ChannelKey], now: Now) {
-        let mut before = std::mem::take(&mut self.rollouts.waiting);
+        let Some(seed) = &mut self.seed else { return };
+        let mut before = std::mem::take(&mut seed.rollouts.waiting);
         let mut alarms = Vec::new();
         let mut waiting = BTreeMap::new();
         for followed in channels {
@@ -143,7 +147,9 @@ impl Engine {
                 waiting.insert(key, stage);
             }
         }
-        self.rollouts.waiting = waiting;
+        if let Some(seed) = &mut self.seed {
+            seed.rollouts.waiting = waiting;
+        }
         self.effects.extend(alarms.into_iter().map(Effect::Event));
     }
 

@@ -17,11 +17,10 @@ use updraft_protocol::release::Release;
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::units::duration_text;
 
-use super::node_status::CHECK_IN_INTERVAL_S;
+use super::truncated_list;
 use crate::engine::Engine;
+use crate::engine::rollout::node_status::CHECK_IN_INTERVAL_S;
 use crate::fleet::counters::FleetCounters;
-use crate::fleet::impact::MAX_NAMED_MACHINES;
-use crate::fleet::listener_uptime::ListenerUptime;
 use crate::fleet::machine_status::MachinePresence;
 use crate::fleet::registry::{NameTransfer, NodeRegistry, ReportedAttempt};
 use crate::fleet::tally::TicketKey;
@@ -42,14 +41,9 @@ const MAX_ALARMING_TICKETS: usize = 4;
 /// Time that machines have to reconnect after the seed was suspended.
 const RECONNECT_GRACE_S: i64 = 3_600;
 
+/// The installs and failures that machines have reported since the seed started.
 #[derive(Debug, Default)]
-pub(crate) struct FleetTracker {
-    pub(crate) registry: NodeRegistry,
-    counters: FleetCounters,
-    pub(crate) uptime: ListenerUptime,
-    /// The rate limiter for each connected machine's status reports and turn requests.
-    pub(crate) rates: BTreeMap<PeerId, TokenBucket>,
-    scan_at_ms: u64,
+pub(super) struct ReportedInstalls {
     /// Releases that have failed on some machine since this node started, with the tickets that have raised their alarm.
     failed: BTreeMap<(Product, Version), BTreeSet<TicketKey>>,
     /// Time of the last alarm for each release that has been unhealthy on some machine, by ticket.
@@ -58,34 +52,30 @@ pub(crate) struct FleetTracker {
     begun: BTreeMap<Digest, u64>,
 }
 
-/// Joins the first `MAX_NAMED_MACHINES` names with commas, and appends "..." if there are more.
-pub(crate) fn truncated_list(names: impl ExactSizeIterator<Item = String>) -> String {
-    let more = if names.len() > MAX_NAMED_MACHINES { ", ..." } else { "" };
-    format!("{}{more}", names.take(MAX_NAMED_MACHINES).collect::<Vec<_>>().join(", "))
-}
-
 impl Engine {
     /// The seed's records of the nodes of its fleet. Empty on other nodes.
     pub fn fleet(&self) -> &BTreeMap<PeerId, NodeRecord> {
-        self.fleet.registry.nodes()
+        static EMPTY: BTreeMap<PeerId, NodeRecord> = BTreeMap::new();
+        self.seed.as_ref().map_or(&EMPTY, |seed| seed.registry.nodes())
     }
 
     /// The fleet counters, as of the last [`Engine::count_machines`].
     pub fn fleet_counters(&self) -> &FleetCounters {
-        &self.fleet.counters
+        &self.fleet_counters
     }
 
     /// For each artifact, the number of machines that have begun to install it since this node started. Each such
     /// machine had to download the artifact.
     pub fn installs_begun(&self) -> &BTreeMap<Digest, u64> {
-        &self.fleet.begun
+        static EMPTY: BTreeMap<Digest, u64> = BTreeMap::new();
+        self.seed.as_ref().map_or(&EMPTY, |seed| &seed.installs.begun)
     }
 
     /// Classifies a machine as connected to this node, away, or gone (not seen for `gone_after_s`).
     pub fn presence(&self, peer: &PeerId, node: &NodeRecord, now: UtcTime) -> MachinePresence {
         if self.is_connected(peer) {
             MachinePresence::Connected
-        } else if node.is_replaced || now.seconds_since(node.last_seen) >= self.config.settings.gone_after_s {
+        } else if node.is_replaced || now.seconds_since(node.last_seen) >= self.config.fixed.gone_after_s {
             MachinePresence::Gone
         } else {
             MachinePresence::Away
@@ -100,8 +90,9 @@ impl Engine {
 
     /// Removes a node from the fleet. It is added again when it connects again.
     pub(crate) fn forget_node(&mut self, peer: &PeerId) -> Result<(), CommandRefusal> {
-        if self.fleet.registry.forget(peer) {
-            self.release_turn(peer);
+        if self.fleet().contains_key(peer) {
+            self.remove_machine(peer);
+            self.save_fleet();
             return Ok(());
         }
         Err(CommandRefusal::NothingToDo(format!("no node {peer} is known here")))
@@ -111,12 +102,13 @@ impl Engine {
 
     /// Registers a connected machine and accepts its reports from now on. Guests are ignored.
     pub(crate) fn machine_connected(&mut self, peer: &PeerId, now: Now) {
-        if !self.config.is_seed || self.is_guest(peer) {
+        if self.is_guest(peer) {
             return;
         }
+        let Some(seed) = &mut self.seed else { return };
         let Some(session) = self.peers.sessions().get(peer) else { return };
-        self.fleet.rates.insert(peer.clone(), TokenBucket::full(REPORT_RATE, now.mono_ms));
-        let registry = &mut self.fleet.registry;
+        seed.rates.insert(peer.clone(), TokenBucket::full(REPORT_RATE, now.mono_ms));
+        let registry = &mut seed.registry;
         // A transient connection, such as that of a build machine, does not add a node to the fleet. Only its ticket is
         // recorded.
         if session.hello.as_ref().is_some_and(|hello| !hello.visitor) {
@@ -130,22 +122,24 @@ impl Engine {
     }
 
     pub(crate) fn machine_disconnected(&mut self, peer: &PeerId) {
-        if self.fleet.rates.remove(peer).is_some() {
-            self.fleet.registry.mark_uncounted(peer);
+        let Some(seed) = &mut self.seed else { return };
+        if seed.rates.remove(peer).is_some() {
+            seed.registry.mark_uncounted(peer);
             if !self.peers.is_pruned(peer) {
-                self.fleet.registry.edit(peer, |node| node.is_lost = true);
+                self.edit_machine(peer, |node| node.is_lost = true);
             }
             self.invalidate_groups(peer);
         }
         if self.ticket_role(peer).is_operator() {
-            self.fleet.registry.forget(peer);
+            self.remove_machine(peer);
         }
     }
 
     /// Handles a neighbour's status report. A report beyond the rate limit is dropped, and so is whatever the
     /// neighbour's ticket gives it no say about.
     pub(crate) fn on_status(&mut self, peer: &PeerId, mut status: NodeStatus, now: Now) {
-        if self.fleet.rates.get_mut(peer).is_some_and(|rate| rate.take(1, now.mono_ms)) {
+        let Some(seed) = &mut self.seed else { return };
+        if seed.rates.get_mut(peer).is_some_and(|rate| rate.take(1, now.mono_ms)) {
             let entitlement = self.entitlement_of(peer);
             let role = self.ticket_role(peer);
             status
@@ -163,22 +157,35 @@ impl Engine {
                 && status.agent.is_some()
                 && !is_legacy_machine(&status)
             {
-                self.fleet.registry.edit(peer, |node| node.needs_upgrade = false);
+                self.edit_machine(peer, |node| node.needs_upgrade = false);
                 self.claims_changed(vec![peer.clone()], now);
             }
             self.record_status(peer, status, now);
         }
     }
 
+    /// Records this seed's own status. The seed lists itself once it installs a product.
+    pub(crate) fn record_own_status(&mut self, status: NodeStatus, now: Now) {
+        let Some(seed) = &mut self.seed else { return };
+        let me = self.config.me.clone();
+        if !status.products.is_empty() {
+            seed.registry.mark_seen(&me, now.wall);
+        }
+        self.record_status(&me, status, now);
+    }
+
     /// Records the status of the machine `peer`, which may be this node itself.
-    pub(crate) fn record_status(&mut self, peer: &PeerId, mut status: NodeStatus, now: Now) {
+    fn record_status(&mut self, peer: &PeerId, mut status: NodeStatus, now: Now) {
         let view = self.catalog.view().cloned();
-        status.name = self.settle_name(peer, status.name.as_ref(), now);
         self.compare_overrides(peer, &status, now);
+        // The register has the seed's only copy.
+        status.overrides = None;
+        status.name = self.settle_name(peer, status.name.as_ref(), now);
         self.emit_unhealthy(peer, &status, now);
         let policy_of = |followed: &_| view.as_ref()?.channels.get(followed).map(AsRef::as_ref);
+        let Some(seed) = &mut self.seed else { return };
         for ReportedAttempt { product, attempt, is_new_artifact } in
-            self.fleet.registry.apply_status(peer, status, policy_of, now.wall)
+            seed.registry.apply_status(peer, status, policy_of, now.wall)
         {
             let is_attempted = |release: &Arc<Release>| {
                 release.artifact == attempt.artifact
@@ -189,8 +196,8 @@ impl Engine {
             if !self.catalog.view().is_some_and(|view| view.releases.iter().any(is_attempted)) {
                 continue;
             }
-            if is_new_artifact {
-                *self.fleet.begun.entry(attempt.artifact).or_default() += 1;
+            if is_new_artifact && let Some(seed) = &mut self.seed {
+                *seed.installs.begun.entry(attempt.artifact).or_default() += 1;
             }
             if attempt.outcome == InstallOutcome::Failed {
                 self.emit_first_failure(peer, product, attempt);
@@ -207,13 +214,14 @@ impl Engine {
     /// Returns the name of a machine that has `proposed` one. The history records every change.
     fn settle_name(&mut self, peer: &PeerId, proposed: Option<&Label>, now: Now) -> Option<Label> {
         let claimed = self.fleet().get(peer)?.claimed_name.clone();
+        let seed = self.seed.as_mut()?;
         if *peer == self.config.me
             && let Some(own) = proposed
         {
-            _ = self.fleet.registry.rename(peer, own);
+            _ = seed.registry.rename(peer, own);
         }
         let peers = &self.peers;
-        let transfer = self.fleet.registry.settle_name(peer, proposed, |other| peers.is_ready(other));
+        let transfer = seed.registry.settle_name(peer, proposed, |other| peers.is_ready(other));
         let node = self.fleet().get(peer)?;
         let name = self.machine_name(peer);
         let id = peer.short();
@@ -225,9 +233,7 @@ impl Engine {
         }
         let text = match transfer {
             Some(NameTransfer::Replaces(old)) => {
-                if let Some(overrides) = self.overrides_of(&old).cloned() {
-                    self.set_overrides(vec![(peer.clone(), overrides)], now);
-                }
+                self.inherit_overrides(peer, &old, now);
                 self.invalidate_groups(&old);
                 format!(
                     "{name} ({id}) takes the name of {}, which has not connected since, as after re-imaging",
@@ -258,7 +264,8 @@ impl Engine {
                     continue;
                 }
                 let ticket = self.fleet().get(peer).map(TicketKey::of).unwrap_or_default();
-                let alarms = self.fleet.unhealthy.entry((product.clone(), version.clone())).or_default();
+                let Some(seed) = &mut self.seed else { return };
+                let alarms = seed.installs.unhealthy.entry((product.clone(), version.clone())).or_default();
                 alarms.retain(|_, at_ms| now.mono_ms < *at_ms + UNHEALTHY_ALARM_INTERVAL_MS);
                 if alarms.len() >= MAX_ALARMING_TICKETS || alarms.contains_key(&ticket) {
                     continue;
@@ -280,7 +287,8 @@ impl Engine {
     fn emit_first_failure(&mut self, peer: &PeerId, product: Product, report: InstallReport) {
         let InstallReport { version, text, .. } = report;
         let ticket = self.fleet().get(peer).map(TicketKey::of).unwrap_or_default();
-        let tickets = self.fleet.failed.entry((product.clone(), version.clone())).or_default();
+        let Some(seed) = &mut self.seed else { return };
+        let tickets = seed.installs.failed.entry((product.clone(), version.clone())).or_default();
         if tickets.len() >= MAX_ALARMING_TICKETS || !tickets.insert(ticket) {
             return;
         }
@@ -298,23 +306,22 @@ impl Engine {
     // ---- periodic work ----------------------------------------------------------------------
 
     pub(crate) fn scan_fleet(&mut self, now: Now) {
-        if now.mono_ms < self.fleet.scan_at_ms {
+        if now.mono_ms < self.fleet_scan_at_ms {
             return;
         }
-        self.fleet.scan_at_ms = now.mono_ms + SCAN_INTERVAL_MS;
+        self.fleet_scan_at_ms = now.mono_ms + SCAN_INTERVAL_MS;
         self.send_status(now);
-        if self.config.is_seed {
+        if let Some(seed) = &mut self.seed {
             let mut connected = self.peers.ready();
-            self.fleet.uptime.update(!connected.is_empty(), now);
+            seed.uptime.update(!connected.is_empty(), now);
             connected.push(self.config.me.clone());
-            self.fleet.registry.update(&connected, now.wall);
+            seed.registry.update(&connected, now.wall);
         }
         self.count_machines(now);
         self.emit_blocker_alarms();
         if self.config.is_seed {
             self.check_missing(now);
-            let changes = self.fleet.registry.take_changes(WRITE_BATCH_NODES);
-            self.save_nodes(changes);
+            self.save_nodes(|registry| registry.take_changes(WRITE_BATCH_NODES));
             self.drive_rollouts(now);
         }
     }
@@ -322,33 +329,34 @@ impl Engine {
     /// Updates the fleet counters with all reports received so far.
     pub fn count_machines(&mut self, now: Now) {
         let view = self.catalog.view().cloned();
-        let is_new = view.is_some_and(|view| self.fleet.counters.set_view(&view));
+        let is_new = view.is_some_and(|view| self.fleet_counters.set_view(&view));
         let own = (!self.config.is_seed).then(|| self.own_record(now));
-        let mut uncounted = self.fleet.registry.take_uncounted();
+        let mut uncounted = self.seed.as_mut().map(|seed| seed.registry.take_uncounted()).unwrap_or_default();
         if own.is_some() {
             uncounted.insert(self.config.me.clone());
         } else if is_new {
             uncounted.extend(self.fleet().keys().cloned());
         }
-        let listening_since = self.fleet.uptime.since();
+        let listening_since = self.seed.as_ref().and_then(|seed| seed.uptime.since());
         for peer in uncounted {
-            let node = own.as_ref().or_else(|| self.fleet.registry.nodes().get(&peer));
+            let node = own.as_ref().or_else(|| self.seed.as_ref()?.registry.nodes().get(&peer));
             let node = node.map(|node| (node, self.presence(&peer, node, now.wall)));
             self.blockers.update(&peer, node.map(|(node, _)| node), now);
-            self.fleet.counters.count(&peer, node, listening_since, now.wall);
+            self.fleet_counters.count(&peer, node, listening_since, now.wall);
         }
     }
 
     /// Raises an alarm for machines that no longer connect. After a start or a suspend, the seed first waits until each
     /// machine has had time to connect.
     fn check_missing(&mut self, now: Now) {
-        let gone_after_s = self.config.settings.gone_after_s;
+        let gone_after_s = self.config.fixed.gone_after_s;
         let awake_ms = now.mono_ms.saturating_sub(self.jumped_ms);
         let is_before = |passed_ms: u64, max_s: i64| passed_ms < gone_after_s.min(max_s).unsigned_abs() * 1_000;
         if is_before(now.mono_ms, CHECK_IN_INTERVAL_S.1) || is_before(awake_ms, RECONNECT_GRACE_S) {
             return;
         }
-        let missing = self.fleet.registry.take_missing(gone_after_s, now.wall);
+        let Some(seed) = &mut self.seed else { return };
+        let missing = seed.registry.take_missing(gone_after_s, now.wall);
         if missing.is_empty() {
             return;
         }
@@ -363,11 +371,12 @@ impl Engine {
 
     /// Saves all unsaved fleet state, at shutdown.
     pub(crate) fn save_fleet(&mut self) {
-        let changes = self.fleet.registry.take_all();
-        self.save_nodes(changes);
+        self.save_nodes(NodeRegistry::take_all);
     }
 
-    fn save_nodes(&mut self, (kept, forgotten): (Vec<(PeerId, NodeRecord)>, Vec<PeerId>)) {
+    fn save_nodes(&mut self, take: impl FnOnce(&mut NodeRegistry) -> (Vec<(PeerId, NodeRecord)>, Vec<PeerId>)) {
+        let Some(seed) = &mut self.seed else { return };
+        let (kept, forgotten) = take(&mut seed.registry);
         if !kept.is_empty() || !forgotten.is_empty() {
             self.push(StoreEffect::SaveNodes { kept, forgotten });
         }

@@ -12,7 +12,7 @@ use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
 
 use crate::engine::Engine;
-use crate::engine::rollout::fleet::truncated_list;
+use crate::engine::seed::truncated_list;
 use crate::io::{CommandRefusal, EventKind, Now, StoreEffect, TicketChange, TicketRecord, TicketState};
 
 const DAY_S: i64 = 86_400;
@@ -84,13 +84,19 @@ pub fn terms_text(claims: &TicketClaims) -> String {
 impl Engine {
     /// The tickets and tokens that this seed knows, by [`TicketRecord::key`].
     pub fn tickets(&self) -> &BTreeMap<u64, TicketRecord> {
-        &self.members.tickets.records
+        static EMPTY: BTreeMap<u64, TicketRecord> = BTreeMap::new();
+        self.seed.as_ref().map_or(&EMPTY, |seed| &seed.tickets.records)
+    }
+
+    /// The number of machines with a ticket of this name.
+    fn machines_with(&self, name: &Label) -> u64 {
+        self.seed.as_ref().and_then(|seed| seed.registry.counts().get(name).copied()).unwrap_or(0)
     }
 
     pub fn ticket_state(&self, record: &TicketRecord, now: UtcTime) -> TicketState {
         let claims = &record.claims;
         let revoked = self.revoked();
-        let count = self.fleet.registry.counts().get(&claims.ticket).copied().unwrap_or(0);
+        let count = self.machines_with(&claims.ticket);
         let is_used = claims.once.is_some_and(|once| self.members.used.contains_key(&once));
         match () {
             () if revoked.ends(claims) => TicketState::Revoked,
@@ -106,14 +112,15 @@ impl Engine {
     /// The claims of an operator's ticket, if `peer` has enrolled with one that still applies. A grant proves nothing
     /// here, because a copy of the key `members` can sign any.
     pub fn operator_claims(&self, peer: &PeerId, now: UtcTime) -> Option<&TicketClaims> {
-        let record = self.tickets().get(&self.fleet.registry.claims().get(peer)?.id())?;
+        let record = self.tickets().get(&self.enrolled_claims(peer)?.id())?;
         let is_valid = self.ticket_state(record, now) <= TicketState::Closed && !self.revoked().has_machine(peer);
         Some(&record.claims).filter(|claims| is_valid && claims.role.is_operator() && record.salt.is_some())
     }
 
     pub(in crate::engine) fn restore_tickets(&mut self, records: Vec<TicketRecord>) {
+        let Some(seed) = &mut self.seed else { return };
         for record in records {
-            self.members.tickets.insert(record);
+            seed.tickets.insert(record);
         }
         let enrolled = self.fleet().values().filter(|node| !node.is_known_by_grant);
         let unknown = self.unknown_tickets(enrolled.filter_map(|node| node.claims.as_ref()));
@@ -121,16 +128,20 @@ impl Engine {
     }
 
     /// Records for those of these tickets that the register lacks.
-    pub(super) fn unknown_tickets<'a>(&self, all: impl Iterator<Item = &'a TicketClaims>) -> Vec<TicketRecord> {
+    pub(in crate::engine) fn unknown_tickets<'a>(
+        &self,
+        all: impl Iterator<Item = &'a TicketClaims>,
+    ) -> Vec<TicketRecord> {
         let unknown = all.map(|claims| (claims.id(), claims)).filter(|(id, _)| !self.tickets().contains_key(id));
         let key_generation = self.members.key_generation;
         let record = |claims: &TicketClaims| TicketRecord { key_generation, ..TicketRecord::new(claims.clone()) };
         unknown.collect::<BTreeMap<_, _>>().into_values().map(record).collect()
     }
 
-    pub(super) fn save_tickets(&mut self, records: Vec<TicketRecord>) {
+    pub(in crate::engine) fn save_tickets(&mut self, records: Vec<TicketRecord>) {
+        let Some(seed) = &mut self.seed else { return };
         for record in &records {
-            self.members.tickets.insert(record.clone());
+            seed.tickets.insert(record.clone());
         }
         if !records.is_empty() {
             self.push(StoreEffect::SaveTickets(records));
@@ -197,21 +208,22 @@ impl Engine {
         self.save_tickets(records);
         self.supersede_grants(&machines, now);
         for (peer, claims) in &machines {
-            self.fleet.registry.edit(peer, |node| node.claims = Some(claims.clone()));
+            self.edit_machine(peer, |node| node.claims = Some(claims.clone()));
         }
         self.claims_changed(machines.into_iter().map(|(peer, _)| peer).collect(), now);
         Ok(())
     }
 
     /// Raises an alarm if a ticket without a limit has doubled its machines within a day. It may have leaked.
-    pub(super) fn check_growth(&mut self, claims: &TicketClaims, now: UtcTime) {
+    pub(in crate::engine) fn check_growth(&mut self, claims: &TicketClaims, now: UtcTime) {
         if claims.max_machines.is_some() || claims.once.is_some() || claims.role.is_operator() {
             return;
         }
         let name = &claims.ticket;
-        let count = self.fleet.registry.counts().get(name).copied().unwrap_or(0);
+        let count = self.machines_with(name);
         let today = (now, count.saturating_sub(1));
-        let baseline = self.members.tickets.baselines.entry(name.clone()).or_insert(today);
+        let Some(seed) = &mut self.seed else { return };
+        let baseline = seed.tickets.baselines.entry(name.clone()).or_insert(today);
         if !(0..DAY_S).contains(&now.seconds_since(baseline.0)) {
             *baseline = today;
         }
@@ -232,9 +244,7 @@ impl Engine {
             let warning_s = record.issued_at.map_or(i64::MAX, |at| until.seconds_since(at) / 2).min(EXPIRY_WARNING_S);
             let is_in_use = || match self.ticket_state(record, now) {
                 TicketState::Open | TicketState::Full => true,
-                TicketState::Closed | TicketState::Void => {
-                    self.fleet.registry.counts().contains_key(&record.claims.ticket)
-                }
+                TicketState::Closed | TicketState::Void => self.machines_with(&record.claims.ticket) > 0,
                 TicketState::Expired | TicketState::Revoked => false,
             };
             until.seconds_since(now) <= warning_s && is_in_use()
@@ -254,11 +264,12 @@ impl Engine {
     }
 
     /// Raises one alarm for each ticket that will expire.
-    pub(super) fn announce_expiry(&mut self, now: Now) {
-        if now.mono_ms < self.members.tickets.scan_at_ms {
+    pub(in crate::engine) fn announce_expiry(&mut self, now: Now) {
+        let Some(seed) = &mut self.seed else { return };
+        if now.mono_ms < seed.tickets.scan_at_ms {
             return;
         }
-        self.members.tickets.scan_at_ms = now.mono_ms + EXPIRY_SCAN_INTERVAL_MS;
+        seed.tickets.scan_at_ms = now.mono_ms + EXPIRY_SCAN_INTERVAL_MS;
         let new = self.expiring(now.wall).filter(|record| !record.is_announced);
         let new: Vec<TicketRecord> = new.map(|record| TicketRecord { is_announced: true, ..record.clone() }).collect();
         if let Some(text) = self.expiry_warning(now.wall)

@@ -10,7 +10,7 @@ use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
 
 use crate::engine::Engine;
-use crate::engine::rollout::fleet::truncated_list;
+use crate::engine::seed::truncated_list;
 use crate::io::{CommandRefusal, EventKind, NodeRecord, Now, SaveItem, StoreEffect, WaitingMachine};
 
 /// Limits on waiting machines. Bound the memory that the holder of a closed ticket can fill.
@@ -21,17 +21,18 @@ impl Engine {
     /// The machines that need `updraft fleet admit`: those that were refused since the start, and those that this seed
     /// knows and has not enrolled. The latter have no refusal yet, and get no grant after the next key rotation.
     pub fn waiting_machines(&self) -> BTreeMap<PeerId, WaitingMachine> {
+        let Some(seed) = &self.seed else { return BTreeMap::new() };
         let known = self.fleet().iter().filter(|(_, node)| node.is_known_by_grant).filter_map(|(peer, node)| {
             let claims = node.claims.clone()?;
             let name = node.status.name.clone();
             Some((peer.clone(), WaitingMachine { claims, name, address: node.address, refusal: Refusal::Unknown }))
         });
-        known.filter(|(_, machine)| !machine.claims.role.is_operator()).chain(self.members.waiting.clone()).collect()
+        known.filter(|(_, machine)| !machine.claims.role.is_operator()).chain(seed.waiting.clone()).collect()
     }
 
     /// A warning of the machines that this seed refuses; `None` if it refuses none.
     pub fn waiting_warning(&self) -> Option<String> {
-        let waiting = &self.members.waiting;
+        let waiting = &self.seed.as_ref()?.waiting;
         let name = |(peer, machine): (&PeerId, &WaitingMachine)| {
             let name = machine.name.as_ref().map_or_else(|| peer.short(), ToString::to_string);
             format!("{name} (ticket {})", machine.claims.ticket)
@@ -46,7 +47,8 @@ impl Engine {
     }
 
     pub(in crate::engine) fn on_refused(&mut self, peer: &PeerId, machine: WaitingMachine) {
-        let waiting = &mut self.members.waiting;
+        let Some(seed) = &mut self.seed else { return };
+        let waiting = &mut seed.waiting;
         if let Some(known) = waiting.get_mut(peer) {
             return *known = machine;
         }
@@ -77,7 +79,7 @@ impl Engine {
         }
         for peer in &peers {
             let Some(WaitingMachine { claims, .. }) = waiting.get(peer) else {
-                self.fleet.registry.edit(peer, |node| node.needs_upgrade = false);
+                self.edit_machine(peer, |node| node.needs_upgrade = false);
                 continue;
             };
             // The machine's own word on its terms may be signed with a stolen key.
@@ -101,7 +103,7 @@ impl Engine {
             |node: &NodeRecord| node.claims.is_some() && (node.first_seen >= since || is_legacy_machine(&node.status));
         let affected = self.fleet().iter().filter(|(_, node)| is_affected(node));
         for peer in affected.map(|(peer, _)| peer.clone()).collect::<Vec<_>>() {
-            self.fleet.registry.edit(&peer, |node| {
+            self.edit_machine(&peer, |node| {
                 node.is_known_by_grant |= node.first_seen >= since;
                 node.needs_upgrade = is_legacy_machine(&node.status);
             });
@@ -109,7 +111,7 @@ impl Engine {
         // The only record without a ticket is that of the stolen identity.
         let seeds = self.fleet().iter().filter(|(_, node)| node.claims.is_none());
         for peer in seeds.map(|(peer, _)| peer.clone()).collect::<Vec<_>>() {
-            self.fleet.registry.forget(&peer);
+            self.remove_machine(&peer);
         }
         self.members.former_grants = former_grants;
         // A restored copy may sign the rotation, because new keys cannot contradict what it has missed.

@@ -15,14 +15,16 @@ use updraft_protocol::peer::PeerId;
 use updraft_protocol::rollout::{HaltThreshold, Offer, RollingGroup};
 use updraft_protocol::units::duration_text;
 
-use super::turns::MISSING_TIMEOUT_S;
 use crate::engine::Engine;
+use crate::engine::rollout::turns::groups;
 use crate::fleet::counters::ChannelKey;
 use crate::fleet::machine_status::MachinePresence;
 use crate::fleet::registry::is_resident;
 use crate::fleet::tally::{is_forgiven, result_of};
 use crate::io::{EventKind, NodeRecord, Now};
-use crate::metadata::catalog::CatalogView;
+
+/// Time after which a disconnected machine that keeps a rolling update waiting raises an alarm.
+pub(super) const MISSING_TIMEOUT_S: u32 = 900;
 
 /// Time for which a seed caches the survey of a group. A survey scans the whole fleet, and waiting machines request
 /// turns all the time.
@@ -58,11 +60,6 @@ fn has_failed(node: &NodeRecord, followed: &ChannelKey, offer: &Offer) -> Option
 /// Whether a machine can keep the rolling update of `product` waiting. Any machine can give itself a group's label.
 fn has_say(node: &NodeRecord, product: &Product) -> bool {
     node.role() == TicketRole::Machine && node.claims.as_ref().is_none_or(|claims| claims.covers(product))
-}
-
-/// The rolling update groups that a machine with `labels` belongs to.
-pub(super) fn groups<'a>(view: &'a CatalogView, labels: &'a Labels) -> impl Iterator<Item = &'a RollingGroup> {
-    view.channels.values().flat_map(|policy| &policy.turns).filter(move |group| group.covers(labels))
 }
 
 impl Engine {
@@ -122,7 +119,7 @@ impl Engine {
 
     pub(super) fn labels_of(&self, peer: &PeerId) -> Option<&Labels> {
         if *peer == self.config.me {
-            return Some(&self.config.settings.labels);
+            return Some(self.labels());
         }
         self.fleet().get(peer).map(|node| &node.status.labels)
     }
@@ -141,8 +138,9 @@ impl Engine {
         now: Now,
     ) -> GroupSurvey {
         let key = (group.key.clone(), group.value.clone(), followed.clone(), version.clone());
-        self.turns.groups.surveys.retain(|_, survey| now.mono_ms < survey.expires_ms);
-        if let Some(survey) = self.turns.groups.surveys.get(&key) {
+        let Some(seed) = &mut self.seed else { return GroupSurvey::default() };
+        seed.groups.surveys.retain(|_, survey| now.mono_ms < survey.expires_ms);
+        if let Some(survey) = seed.groups.surveys.get(&key) {
             return survey.clone();
         }
         let mut survey = GroupSurvey { expires_ms: now.mono_ms + SURVEY_TTL_MS, ..GroupSurvey::default() };
@@ -166,7 +164,9 @@ impl Engine {
                 list.push(peer.clone());
             }
         }
-        self.turns.groups.surveys.insert(key, survey.clone());
+        if let Some(seed) = &mut self.seed {
+            seed.groups.surveys.insert(key, survey.clone());
+        }
         survey
     }
 
@@ -180,7 +180,8 @@ impl Engine {
         is_rollback: bool,
         now: Now,
     ) -> Result<(), String> {
-        let holders = self.turns.granted.iter().filter(|(peer, turn)| {
+        let Some(seed) = &self.seed else { return Ok(()) };
+        let holders = seed.turns.iter().filter(|(peer, turn)| {
             (!is_rollback || self.is_connected(peer))
                 && self.fleet().get(peer).is_none_or(|node| has_say(node, product))
                 && (group.covers(&turn.labels) || self.labels_of(peer).is_some_and(|labels| group.covers(labels)))
@@ -188,7 +189,7 @@ impl Engine {
         let mut unavailable: Vec<&PeerId> =
             survey.down.iter().chain(&survey.unhealthy).chain(holders.map(|(peer, _)| peer)).collect();
         // The denial names a machine that needs an operator, if there is one.
-        unavailable.sort_by_key(|peer| (self.is_connected(peer), self.turns.is_granted(peer), *peer));
+        unavailable.sort_by_key(|peer| (self.is_connected(peer), self.has_turn(peer), *peer));
         unavailable.dedup();
         unavailable.retain(|peer| *peer != requester);
         let Some(&first) = unavailable.first() else {
@@ -198,7 +199,7 @@ impl Engine {
             return Ok(());
         }
         let name = self.machine_name(first);
-        let turn = self.turns.granted.get(first);
+        let turn = seed.turns.get(first);
         let advice = format!("; `updraft fleet end-turn {}` at the seed lets others go on", first.short());
         let more = if unavailable.len() > 1 { " and others" } else { "" };
         let state = match turn.map(|turn| format!("{name} ({} {}, since {})", turn.product, turn.version, turn.since)) {
@@ -217,8 +218,9 @@ impl Engine {
 
     /// Raises one alarm for a machine that is down and has kept a rolling update waiting for long.
     fn await_machine(&mut self, peer: &PeerId, reason: &str, now: Now) {
+        let Some(seed) = &mut self.seed else { return };
         let due_ms = now.mono_ms + u64::from(MISSING_TIMEOUT_S) * 1_000;
-        let alarm_ms = self.turns.groups.awaited.entry(peer.clone()).or_insert(Some(due_ms));
+        let alarm_ms = seed.groups.awaited.entry(peer.clone()).or_insert(Some(due_ms));
         if alarm_ms.take_if(|alarm_ms| *alarm_ms <= now.mono_ms).is_some() {
             let text = format!("a rolling update has waited for {}: {reason}", duration_text(MISSING_TIMEOUT_S.into()));
             self.emit(EventKind::MachinesGone, Some(peer), text);
@@ -227,9 +229,10 @@ impl Engine {
 
     /// Drops the cached state of the groups that `peer` belongs to, because its record has changed.
     pub(super) fn invalidate_groups(&mut self, peer: &PeerId) {
-        self.turns.groups.awaited.remove(peer);
-        if let Some(node) = self.fleet.registry.nodes().get(peer) {
-            self.turns.groups.surveys.retain(|(key, value, ..), _| node.status.labels.get(key) != Some(value));
+        let Some(seed) = &mut self.seed else { return };
+        seed.groups.awaited.remove(peer);
+        if let Some(node) = seed.registry.nodes().get(peer) {
+            seed.groups.surveys.retain(|(key, value, ..), _| node.status.labels.get(key) != Some(value));
         }
     }
 }
