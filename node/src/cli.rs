@@ -54,6 +54,7 @@ mod remote;
 mod run_node;
 mod seed;
 mod setup;
+mod signals;
 mod signer;
 mod status;
 mod table;

@@ -67,7 +67,7 @@ impl StatusView {
     pub fn of_standby(config: &NodeConfig, repository: Digest, now: Now, failover: FailoverView) -> Self {
         Self {
             schema: Schema,
-            role: config.role,
+            role: config.startup.role,
             standing: MemberRole::Seed,
             refused: None,
             second_seed: None,

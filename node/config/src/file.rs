@@ -96,7 +96,8 @@ mod tests {
     use updraft_protocol::node_status::Label;
 
     use super::*;
-    use crate::text::{DurationMs, EgressBudget, RateLimit, SizeLimit, SocketOrOff};
+    use crate::EgressBudget;
+    use crate::text::{DurationMs, RateLimit, SizeLimit, SocketOrOff};
 
     fn problem(text: &str) -> (usize, String) {
         let ConfigProblem { line, text } = parse(text).expect_err("invalid");

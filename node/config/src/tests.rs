@@ -3,7 +3,6 @@
 use clap::{Args as _, Command};
 use updraft_engine::install::Builds;
 
-use super::settings::APPLIED_AT_RUNTIME;
 use super::*;
 
 mod schema;
@@ -25,7 +24,7 @@ fn without_file(flags: ConfigLayer) -> EffectiveConfig {
 #[test]
 fn a_node_listens_on_both_families_and_both_transports_by_default() {
     assert_eq!(
-        without_file(ConfigLayer::default()).config.listen,
+        without_file(ConfigLayer::default()).config.startup.listen,
         ["/ip4/0.0.0.0/tcp/4880", "/ip4/0.0.0.0/udp/4880/quic-v1", "/ip6/::/tcp/4880", "/ip6/::/udp/4880/quic-v1"]
     );
 }
@@ -34,14 +33,14 @@ fn a_node_listens_on_both_families_and_both_transports_by_default() {
 fn an_external_address_of_tcp_brings_that_of_quic() {
     let found = with_file("external = [\"/dns4/example.org/tcp/4880\"]", ConfigLayer::default()).expect("valid");
     let expected = ["/dns4/example.org/tcp/4880", "/dns4/example.org/udp/4880/quic-v1"];
-    assert_eq!(found.config.external, expected);
+    assert_eq!(found.config.startup.external, expected);
 }
 
 #[test]
 fn only_a_seed_has_an_http_server_by_default_and_it_is_loopback() {
     let seed = without_file(ConfigLayer { role: Some(NodeRole::Seed), ..ConfigLayer::default() });
-    assert_eq!(seed.config.http, Some("127.0.0.1:8888".parse().expect("an address")));
-    assert_eq!(without_file(ConfigLayer::default()).config.http, None);
+    assert_eq!(seed.config.startup.http, Some("127.0.0.1:8888".parse().expect("an address")));
+    assert_eq!(without_file(ConfigLayer::default()).config.startup.http, None);
 }
 
 #[test]
@@ -71,9 +70,9 @@ fn a_setting_without_effect_is_reported_with_the_reason() {
 #[test]
 fn off_is_off() {
     let flags = ConfigLayer { role: Some(NodeRole::Seed), http: Some(SocketOrOff(None)), ..ConfigLayer::default() };
-    assert_eq!(without_file(flags).config.http, None);
+    assert_eq!(without_file(flags).config.startup.http, None);
     let seed = with_file("role = \"seed\"\nhttp = \"off\"\n", ConfigLayer::default()).expect("valid");
-    assert_eq!(seed.config.http, None);
+    assert_eq!(seed.config.startup.http, None);
     assert_eq!(source(&seed, "http"), SettingSource::File);
 }
 
@@ -82,10 +81,10 @@ fn flags_override_the_file_and_the_file_overrides_defaults() {
     let text = "max_peers = 10\nmdns = true\n";
     let flags = ConfigLayer { max_peers: Some(20), ..ConfigLayer::default() };
     let effective = with_file(text, flags).expect("valid");
-    assert_eq!((effective.config.settings.max_peers, source(&effective, "max_peers")), (20, SettingSource::Flag));
-    assert_eq!((effective.config.mdns, source(&effective, "mdns")), (true, SettingSource::File));
+    assert_eq!((effective.config.startup.fixed.max_peers, source(&effective, "max_peers")), (20, SettingSource::Flag));
+    assert_eq!((effective.config.startup.mdns, source(&effective, "mdns")), (true, SettingSource::File));
     assert_eq!(
-        (effective.config.settings.keep_releases, source(&effective, "keep_releases")),
+        (effective.config.startup.fixed.keep_releases, source(&effective, "keep_releases")),
         (2, SettingSource::Default)
     );
     assert_eq!(source(&effective, "data_dir"), SettingSource::Flag);
@@ -201,7 +200,6 @@ fn every_setting_is_documented() {
             assert!(row.contains(&default), "the row of {key} does not name its default, {default}");
         }
     }
-    assert!(APPLIED_AT_RUNTIME.iter().all(|applied| keys().iter().any(|key| key == applied)));
 }
 
 #[test]
@@ -221,7 +219,7 @@ fn only_one_installed_tree_is_served_for_a_channel() {
 fn only_a_mirror_has_builds_for_other_platforms() {
     let builds = |rows: &str| {
         let text = format!("[[subscriptions]]\nproduct = \"editor\"\n{rows}\n");
-        with_file(&text, ConfigLayer::default()).map(|found| found.config.subscriptions[0].platforms.builds())
+        with_file(&text, ConfigLayer::default()).map(|found| found.config.startup.subscriptions[0].platforms.builds())
     };
     let windows: Platform = "windows-x86_64".parse().expect("a name");
     assert_eq!(builds("").expect("valid"), [Builds::Own]);

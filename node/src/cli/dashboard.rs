@@ -17,7 +17,8 @@ use updraft_api::messages::ApiRequest;
 use updraft_api::views::Schema;
 use updraft_platform::tasks::spawn;
 
-use super::run_node::{block_on, listen_for_stop};
+use super::run_node::block_on;
+use super::signals::listen_for_stop;
 use super::{CommandError, ExitCode, GlobalArgs, Output, api};
 
 mod auth;

@@ -32,7 +32,8 @@ use updraft_platform::process::{self, own_executable};
 use updraft_platform::tasks::blocking;
 use updraft_platform::{link, service, signals};
 
-use super::run_node::{block_on, cannot_listen, listen_for_stop};
+use super::run_node::block_on;
+use super::signals::{listen_for_reload, listen_for_stop};
 use super::{CommandError, ExitCode, GlobalArgs, Output, absolute};
 
 /// The version of the launcher, which no self-update changes.
@@ -112,7 +113,7 @@ pub(crate) fn run(args: &LaunchArgs, global: &GlobalArgs, output: &mut Output) -
         let record_path = root.join(RECORD_NAME);
         let record = LaunchRecord::read(&record_path);
         let signals = listen_for_stop()?;
-        let reload = signals::ReloadSignal::listen().map_err(|error| cannot_listen(&error))?;
+        let reload = listen_for_reload()?;
         let mut launcher =
             Launcher { args, root, directory, record_path, record, data_dir, probe_dir, signals, reload };
         launcher.prefer_newer_package(output);

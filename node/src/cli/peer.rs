@@ -18,7 +18,8 @@ use updraft_protocol::ticket::{Ticket, TicketError};
 use super::mirror::TICKET_FILE;
 use super::release_spec::FetchSpec;
 use super::reload::ConfigReloader;
-use super::run_node::{block_on, launch, listen_for_stop, run_until_stopped};
+use super::run_node::{block_on, launch, run_until_stopped};
+use super::signals::listen_for_stop;
 use super::{CommandError, ExitCode, GlobalArgs, Output, absolute};
 
 /// Flags that choose a peer's repository and subscriptions.
@@ -93,15 +94,19 @@ pub(crate) fn run(args: PeerArgs, global: &GlobalArgs, output: &mut Output) -> R
     output.warn_all(&effective.warnings);
     let config = &effective.config;
     // An unused directory may be a container's volume, where root installs for itself and must stay root.
-    if config.data_dir.join("state.db").exists()
-        && let Some(user) = access::become_owner(&config.data_dir)
+    if config.startup.data_dir.join("state.db").exists()
+        && let Some(user) = access::become_owner(&config.startup.data_dir)
     {
-        output.note(format_args!("runs as user '{user}', who owns {}", config.data_dir.display()));
+        output.note(format_args!("runs as user '{user}', who owns {}", config.startup.data_dir.display()));
     }
     let fetch = args.fetch.map(|spec| (spec, done_file));
-    let subscriptions = config.subscriptions.clone();
-    let fingerprint =
-        config.ticket.as_deref().and_then(|text| text.parse::<Ticket>().ok()).map(|ticket| ticket.fingerprint());
+    let subscriptions = config.startup.subscriptions.clone();
+    let fingerprint = config
+        .startup
+        .ticket
+        .as_deref()
+        .and_then(|text| text.parse::<Ticket>().ok())
+        .map(|ticket| ticket.fingerprint());
     block_on(async {
         let signals = listen_for_stop()?;
         let reload = ConfigReloader::listen(flags, &effective)?;

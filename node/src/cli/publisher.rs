@@ -26,7 +26,8 @@ use super::api::{self, KeyAccess, NodeResponse};
 use super::passphrase::PassphraseFlags;
 use super::progress::ProgressDisplay;
 use super::remote::RemoteSeed;
-use super::run_node::{block_on, launch, listen_for_stop};
+use super::run_node::{block_on, launch};
+use super::signals::listen_for_stop;
 use super::signer::SignerFlags;
 use super::{CommandError, Output, absolute, peer};
 
@@ -110,8 +111,11 @@ impl SeedFlags {
         };
         let keys = self.key_access(output)?;
         let ticket = self.join.as_deref().map(peer::read_ticket).transpose()?.map(|ticket| ticket.to_string());
-        let defaults = NodeConfig::new(data_dir, NodeRole::Peer)?;
-        let config = NodeConfig { ticket, listen: Vec::new(), launched_from: None, adopt_wait_seconds: 0, ..defaults };
+        let mut config = NodeConfig::new(data_dir, NodeRole::Peer)?;
+        config.startup.ticket = ticket;
+        config.startup.listen = Vec::new();
+        config.startup.launched_from = None;
+        config.startup.adopt_wait_seconds = 0;
         access::as_owner(data_dir, || {
             block_on(async {
                 let mut signals = listen_for_stop()?;

@@ -50,16 +50,13 @@ impl RemoteSeed {
         let data_dir = tempfile::tempdir().map_err(failed)?;
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().map_err(failed)?;
-        let defaults = NodeConfig::new(&data_dir.path().join("node"), NodeRole::Peer)?;
+        let mut config = NodeConfig::new(&data_dir.path().join("node"), NodeRole::Peer)?;
         let ticket = Some(ticket.to_string());
-        let config = NodeConfig {
-            ticket,
-            listen: Vec::new(),
-            http: None,
-            launched_from: None,
-            adopt_wait_seconds: 0,
-            ..defaults
-        };
+        config.startup.ticket = ticket;
+        config.startup.listen = Vec::new();
+        config.startup.http = None;
+        config.startup.launched_from = None;
+        config.startup.adopt_wait_seconds = 0;
         let node = Some(runtime.block_on(start(config))?);
         Ok(Arc::new(Self { node, runtime, _data_dir: data_dir }))
     }

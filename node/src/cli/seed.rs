@@ -8,7 +8,8 @@ use updraft_platform::access;
 
 use super::failover::FailoverArgs;
 use super::reload::ConfigReloader;
-use super::run_node::{NO_RETRY, block_on, launch_or_stand_by, listen_for_stop, run_until_stopped};
+use super::run_node::{NO_RETRY, block_on, launch_or_stand_by, run_until_stopped};
+use super::signals::listen_for_stop;
 use super::{CommandError, ExitCode, GlobalArgs, Output};
 
 #[derive(Debug, Args)]
@@ -27,7 +28,7 @@ pub(crate) fn run(args: SeedArgs, global: &GlobalArgs, output: &mut Output) -> R
     let mut effective = updraft_config::load(flags.clone())?;
     let key = take_over.key()?;
     output.warn_all(&effective.warnings);
-    let data_dir = effective.config.data_dir.clone();
+    let data_dir = effective.config.startup.data_dir.clone();
     if let Some(user) = access::become_owner(&data_dir) {
         output.note(format_args!("runs as user '{user}', who owns {}", data_dir.display()));
     }

@@ -440,10 +440,10 @@ fn a_peers_flags_become_its_configuration() {
     let CliCommand::Peer(args) = cli.command else { panic!("another command") };
     let flags = args.follow.settings(args.node, &cli.global).expect("valid");
     let config = updraft_config::load(flags).expect("valid").config;
-    let subscriptions: Vec<_> = config.subscriptions.iter().map(ToString::to_string).collect();
+    let subscriptions: Vec<_> = config.startup.subscriptions.iter().map(ToString::to_string).collect();
     assert_eq!(subscriptions, ["a:stable=/opt/a", "b:beta"]);
-    assert_eq!(config.listen, ["/ip4/127.0.0.1/tcp/0"]);
-    assert_eq!(config.http.map(|a| a.port()), Some(0));
+    assert_eq!(config.startup.listen, ["/ip4/127.0.0.1/tcp/0"]);
+    assert_eq!(config.startup.http.map(|a| a.port()), Some(0));
     assert_eq!(args.fetch.map(|f| f.output), Some("/tmp/c".into()));
     assert_eq!(args.done_file, Some("/tmp/done".into()));
 }

@@ -50,13 +50,12 @@ pub fn subscription(directory: Option<PathBuf>) -> SubscriptionConfig {
 
 /// The configuration of a test node: everything is on loopback, and nothing reaches farther.
 pub fn config(data_dir: &Path, role: NodeRole, ticket: Option<String>) -> NodeConfig {
-    NodeConfig {
-        ticket,
-        listen: vec!["/ip4/127.0.0.1/tcp/0".to_owned()],
-        http: (role == NodeRole::Seed).then(|| SocketAddr::from(([127, 0, 0, 1], 0))),
-        platform: Platform::any(),
-        ..NodeConfig::new(data_dir, role).expect("defaults are valid")
-    }
+    let mut config = NodeConfig::new(data_dir, role).expect("defaults are valid");
+    config.startup.ticket = ticket;
+    config.startup.listen = vec!["/ip4/127.0.0.1/tcp/0".to_owned()];
+    config.startup.http = (role == NodeRole::Seed).then(|| SocketAddr::from(([127, 0, 0, 1], 0)));
+    config.startup.platform = Platform::any();
+    config
 }
 
 /// Sends a request to a node as the command line would, without the socket.
@@ -209,7 +208,7 @@ impl Cluster {
         let data_dir = self.scratch.path().join(format!("peer-{}", self.peers.len()));
         let install_dir = data_dir.join("app");
         let mut config = config(&data_dir, NodeRole::Peer, Some(self.ticket.clone()));
-        config.subscriptions = vec![subscription(Some(install_dir.clone()))];
+        config.startup.subscriptions = vec![subscription(Some(install_dir.clone()))];
         let node = start(config).await.expect("the peer starts");
         self.peers.push(TestNode { node, data_dir, install_dir });
     }
@@ -225,7 +224,7 @@ impl Cluster {
         for number in first..first + count {
             let data_dir = self.scratch.path().join(format!("peer-{number}"));
             let mut config = config(&data_dir, NodeRole::Peer, Some(self.ticket.clone()));
-            config.subscriptions = vec![subscription(None)];
+            config.startup.subscriptions = vec![subscription(None)];
             change(&mut config);
             starting.push((tokio::spawn(start(config)), data_dir));
         }

@@ -42,7 +42,8 @@ pub(super) fn check_limits(facts: &NodeFacts<'_>, found: &mut FindingList) {
 
 /// Checks that each subscription's service units exist.
 pub(super) fn check_units(facts: &NodeFacts<'_>, found: &mut FindingList) {
-    let subscriptions = facts.configuration().map(|effective| effective.config.subscriptions).unwrap_or_default();
+    let subscriptions =
+        facts.configuration().map(|effective| effective.config.startup.subscriptions).unwrap_or_default();
     for settings in subscriptions.iter().map(|subscription| &subscription.settings) {
         let started = if let Some(StartMethod::Units(units)) = settings.starter() { units.as_slice() } else { &[] };
         for unit in started.iter().chain(settings.steps.iter().flat_map(|steps| &steps.unit)) {
@@ -60,8 +61,9 @@ pub(super) fn check_units(facts: &NodeFacts<'_>, found: &mut FindingList) {
 /// Warns of commands that a release provides, and that run as the node's user.
 pub(super) fn check_commands(facts: &NodeFacts<'_>, found: &mut FindingList) {
     let Ok(config) = facts.configuration().map(|effective| effective.config) else { return };
-    let example = "product".parse().ok().and_then(|name| config.assigned_subscription(&name, &Channel::stable()).ok());
-    let named = config.subscriptions.iter().map(|own| (own.product.to_string(), own));
+    let example =
+        "product".parse().ok().and_then(|name| config.startup.assigned_subscription(&name, &Channel::stable()).ok());
+    let named = config.startup.subscriptions.iter().map(|own| (own.product.to_string(), own));
     for (name, subscription) in named.chain(example.iter().map(|example| ("[assigned]".to_owned(), example))) {
         let Some(root) = &subscription.directory else { continue };
         // An interpreter may be given a file of the release.
@@ -90,7 +92,7 @@ pub(super) fn check_install_dirs(facts: &NodeFacts<'_>, found: &mut FindingList)
     let directories: Vec<PathBuf> = match &facts.liveness {
         NodeLiveness::Running(status) => status.subscriptions.iter().filter_map(|row| row.directory.clone()).collect(),
         NodeLiveness::Stopped | NodeLiveness::Unreachable(_) => {
-            let subscriptions = facts.configuration().map(|effective| effective.config.subscriptions);
+            let subscriptions = facts.configuration().map(|effective| effective.config.startup.subscriptions);
             subscriptions.unwrap_or_default().into_iter().filter_map(|subscription| subscription.directory).collect()
         }
     };
@@ -180,7 +182,14 @@ pub(super) fn check_alarms(facts: &NodeFacts<'_>, found: &mut FindingList) {
 /// Checks that the firewall has the rules that the node's service sets for itself.
 pub(super) fn check_firewall(facts: &NodeFacts<'_>, found: &mut FindingList) {
     let Ok(config) = facts.configuration().map(|effective| effective.config) else { return };
-    match firewall::missing_rules(facts.data_dir, &config.listen, &config.http_servers(), config.mdns).as_deref() {
+    match firewall::missing_rules(
+        facts.data_dir,
+        &config.startup.listen,
+        &config.startup.http_servers(),
+        config.startup.mdns,
+    )
+    .as_deref()
+    {
         None => {}
         Some([]) => found.ok("the firewall has a rule for each port of the node"),
         Some(missing) => found.warn(

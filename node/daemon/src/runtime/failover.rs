@@ -24,6 +24,7 @@ use updraft_engine::failover::{BackupStamp, BucketLease, HeartbeatMonitor, Lease
 use updraft_engine::io::{Input, LeaseStatus, Now};
 use updraft_platform::lock::lock;
 use updraft_platform::tasks::blocking;
+use updraft_protocol::node_status::Label;
 use updraft_publisher::mirror::bucket::{Bucket, BucketError};
 use updraft_publisher::mirror::{self, MirrorFilter, MirrorTarget as _};
 use updraft_store::SignedSet;
@@ -73,7 +74,7 @@ struct BackupWriter {
     storage: NodeStorage,
     key: BackupKey,
     data_dir: PathBuf,
-    name: String,
+    name: Arc<std::sync::Mutex<String>>,
     /// The most recent database snapshot, which backups build on; `None` until one is written.
     archive: Arc<std::sync::Mutex<Option<Arc<BackupArchive>>>>,
 }
@@ -86,7 +87,8 @@ impl BackupWriter {
         let making = blocking(move || {
             let Self { storage, key, data_dir, name, archive } = &writer;
             let archive = lock(archive).clone();
-            key.encrypt(&SeedBackup::of(storage, data_dir, name, stamp, &signed, archive.as_deref())?).map(Bytes::from)
+            let name = lock(name).clone();
+            key.encrypt(&SeedBackup::of(storage, data_dir, &name, stamp, &signed, archive.as_deref())?).map(Bytes::from)
         });
         making.await
     }
@@ -140,6 +142,11 @@ pub(super) struct LeaderLease {
 }
 
 impl LeaderLease {
+    /// Changes the name by which standbys know this leader, from its next backup on.
+    pub(super) fn set_name(&self, name: Option<&Label>) {
+        *lock(&self.writer.name) = election::seed_name(name);
+    }
+
     fn new(
         state: LeaseState,
         clock: LeaseClock,

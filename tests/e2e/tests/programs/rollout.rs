@@ -69,7 +69,7 @@ fn voters(view: &FleetView) -> usize {
 
 /// Configures a health check that passes unless the release has a file `broken`.
 fn health_check(config: &mut NodeConfig) {
-    let directory = config.data_dir.join("app");
+    let directory = config.startup.data_dir.join("app");
     let is_broken = format!("test ! -e '{}'", directory.join("current/broken").display());
     let health = HealthPolicy {
         check: HealthProbe::Command(vec!["/bin/sh".to_owned(), "-c".to_owned(), is_broken]),
@@ -82,7 +82,7 @@ fn health_check(config: &mut NodeConfig) {
         probation_ms: 200,
     };
     let settings = ActivationSettings { health: Some(health), ..ActivationSettings::default() };
-    config.subscriptions = vec![SubscriptionConfig { settings, ..subscription(Some(directory)) }];
+    config.startup.subscriptions = vec![SubscriptionConfig { settings, ..subscription(Some(directory)) }];
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -211,7 +211,7 @@ impl Runtime {
             refused: self.engine.refused(),
             second_seed: self.engine.duplicate_seed(now),
             peer_id: self.peer_id.to_string(),
-            name: self.config.settings.name.clone(),
+            name: self.engine.name().cloned(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             uptime_ms: now.mono_ms,
             listen: self.listening.borrow().clone(),

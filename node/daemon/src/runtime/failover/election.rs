@@ -16,6 +16,7 @@ use updraft_engine::publish::signed::SignedMetadata;
 use updraft_platform::tasks::blocking;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::meta::MetaFile;
+use updraft_protocol::node_status::Label;
 use updraft_publisher::mirror::bucket::Bucket;
 use updraft_store::SignedSet;
 
@@ -48,11 +49,11 @@ pub(super) fn signed_set(storage: &NodeStorage) -> Result<SignedSet, OpenError> 
 /// Opens a node's data directory. Returns the storage, and the bucket's address if the node is a seed that shares a
 /// bucket. The storage is `None` if everything must be restored from the bucket.
 fn open_local(config: &NodeConfig) -> Result<(Option<NodeStorage>, Option<BucketAddress>), OpenError> {
-    let storage = match &config.ticket {
-        Some(ticket) => NodeStorage::open(&config.data_dir, Some(ticket)),
-        None => NodeStorage::open_existing(&config.data_dir),
+    let storage = match &config.startup.ticket {
+        Some(ticket) => NodeStorage::open(&config.startup.data_dir, Some(ticket)),
+        None => NodeStorage::open_existing(&config.startup.data_dir),
     };
-    let named = config.bucket.as_ref().map(|bucket| bucket.0.clone());
+    let named = config.startup.bucket.as_ref().map(|bucket| bucket.0.clone());
     match (storage, named) {
         (Ok(storage), _) if storage.ticket.is_some() => Ok((Some(storage), None)),
         (Ok(storage), Some(named)) => {
@@ -64,7 +65,7 @@ fn open_local(config: &NodeConfig) -> Result<(Option<NodeStorage>, Option<Bucket
             let known = storage.state.fact::<Option<BucketAddress>>(ADDRESS_KEY)?.flatten();
             Ok((Some(storage), known))
         }
-        (Err(OpenError::NoRepository(_)), Some(Some(address))) if config.role == NodeRole::Seed => {
+        (Err(OpenError::NoRepository(_)), Some(Some(address))) if config.startup.role == NodeRole::Seed => {
             Ok((None, Some(address)))
         }
         (Err(error), _) => Err(error),
@@ -95,11 +96,11 @@ pub async fn import_key(config: &NodeConfig, text: &str) -> Result<(), FailoverE
     let local = config.clone();
     let (_, address) = blocking(move || open_local(&local)).await?;
     let address = address.ok_or_else(no_bucket)?;
-    let found = Bucket::open(&address, &config.data_dir)?.read(BACKUP_PATH, MAX_BACKUP_BYTES).await?;
+    let found = Bucket::open(&address, &config.startup.data_dir)?.read(BACKUP_PATH, MAX_BACKUP_BYTES).await?;
     let no_backup = || FailoverError::Refused(format!("{address} has no backup of a seed that this key could open"));
     let found = found.ok_or_else(no_backup)?;
     blocking(move || key.decrypt::<SeedBackup>(&found.bytes).map(drop)).await?;
-    save_key(&config.data_dir, text)
+    save_key(&config.startup.data_dir, text)
 }
 
 /// Forces a failover: makes this seed the leader, and creates its data directory if needed. The seed can then be
@@ -125,12 +126,12 @@ pub async fn stand_by(config: &NodeConfig) -> Result<(), FailoverError> {
 }
 
 /// The name by which the other seeds know this one.
-pub(super) fn seed_name(config: &NodeConfig) -> String {
-    config.settings.name.as_ref().map_or_else(|| "without a name".to_owned(), ToString::to_string)
+pub(super) fn seed_name(name: Option<&Label>) -> String {
+    name.map_or_else(|| "without a name".to_owned(), ToString::to_string)
 }
 
 pub(super) fn takeover_timeout_ms(config: &NodeConfig) -> Option<u64> {
-    config.take_over_after.map(|timeout| u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX))
+    config.startup.take_over_after.map(|timeout| u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX))
 }
 
 async fn acquire(
@@ -142,9 +143,9 @@ async fn acquire(
     let (storage, address) = match blocking(move || open_local(&local)).await? {
         (Some(storage), None) => return Ok((storage, None)),
         (storage, Some(address)) => (storage, address),
-        (None, None) => return Err(OpenError::NoRepository(config.data_dir.clone()).into()),
+        (None, None) => return Err(OpenError::NoRepository(config.startup.data_dir.clone()).into()),
     };
-    let bucket = Arc::new(Bucket::open(&address, &config.data_dir)?);
+    let bucket = Arc::new(Bucket::open(&address, &config.startup.data_dir)?);
     let opened = storage.clone();
     let location = address.clone();
     let directory = blocking(move || opened.map(|storage| directory_state(&storage, &location)).transpose()).await?;
@@ -226,14 +227,16 @@ impl SeedCandidate {
                 let other = OtherLeader { leader, address, repository: backup.repository };
                 return Err(FailoverError::NotLeader(Box::new(other)));
             }
-            ElectionStep::NoRepository => return Err(OpenError::NoRepository(self.config.data_dir.clone()).into()),
+            ElectionStep::NoRepository => {
+                return Err(OpenError::NoRepository(self.config.startup.data_dir.clone()).into());
+            }
         }
         Ok(None)
     }
 
     async fn read(&mut self) -> Result<Option<StoredBackup<FullBackup>>, FailoverError> {
         let Some(found) = self.bucket.read(BACKUP_PATH, MAX_BACKUP_BYTES).await? else { return Ok(None) };
-        let data_dir = self.config.data_dir.clone();
+        let data_dir = self.config.startup.data_dir.clone();
         let backup = blocking(move || BackupKey::open(&data_dir, false)?.decrypt::<SeedBackup>(&found.bytes)).await;
         // A standby outlives a damaged backup, which an operator or the leader may replace.
         let is_standby = self.is_standby();
@@ -272,12 +275,13 @@ impl SeedCandidate {
         let storage = self.storage.take();
         let is_start = self.policy == TakeoverPolicy::Never;
         let (writer, signed, predecessor) = blocking(move || {
-            let key = BackupKey::open(&config.data_dir, is_first)?;
+            let key = BackupKey::open(&config.startup.data_dir, is_first)?;
             let storage = update_directory(&config, storage, &update, &key)?;
             let predecessor = save_claim(&storage, &address, &saved, is_start)?;
             let signed = Arc::new(signed_set(&storage)?);
-            let name = seed_name(&config);
-            let writer = BackupWriter { storage, key, data_dir: config.data_dir, name, archive: Arc::default() };
+            let name = Arc::new(std::sync::Mutex::new(seed_name(config.settings.name.as_ref())));
+            let writer =
+                BackupWriter { storage, key, data_dir: config.startup.data_dir, name, archive: Arc::default() };
             Ok::<_, FailoverError>((writer, signed, predecessor))
         })
         .await?;
@@ -312,9 +316,9 @@ fn update_directory(
         };
         // An open directory is locked.
         storage = None;
-        backup.restore(&config.data_dir, &archived)?;
+        backup.restore(&config.startup.data_dir, &archived)?;
     }
-    let storage = storage.map_or_else(|| NodeStorage::open_existing(&config.data_dir), Ok)?;
+    let storage = storage.map_or_else(|| NodeStorage::open_existing(&config.startup.data_dir), Ok)?;
     match update {
         DirectoryUpdate::Keep => {}
         DirectoryUpdate::SaveSet((backup, _)) => {

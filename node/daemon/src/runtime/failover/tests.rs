@@ -38,13 +38,12 @@ impl SeedPair {
     }
 
     fn config(&self, name: &str) -> NodeConfig {
-        NodeConfig {
-            bucket: Some(self.store.bucket().parse().expect("an address")),
-            listen: vec!["/ip4/127.0.0.1/tcp/0".to_owned()],
-            http: None,
-            adopt_wait_seconds: 0,
-            ..NodeConfig::new(&self.directory(name), NodeRole::Seed).expect("defaults are valid")
-        }
+        let mut config = NodeConfig::new(&self.directory(name), NodeRole::Seed).expect("defaults are valid");
+        config.startup.bucket = Some(self.store.bucket().parse().expect("an address"));
+        config.startup.listen = vec!["/ip4/127.0.0.1/tcp/0".to_owned()];
+        config.startup.http = None;
+        config.startup.adopt_wait_seconds = 0;
+        config
     }
 
     async fn start(&self, name: &str) -> RunningNode {
@@ -178,7 +177,8 @@ async fn a_standby_takes_over_from_a_silent_leader() {
     let one = pair.start("one").await;
     pair.copy_key().await;
     other_leader(start(pair.config("two")).await.expect_err("another seed is the leader"));
-    let config = NodeConfig { take_over_after: Some(Duration::from_millis(400)), ..pair.config("two") };
+    let mut config = pair.config("two");
+    config.startup.take_over_after = Some(Duration::from_millis(400));
     pair.stop("one", one).await;
     stand_by(&config).await.expect("taken over");
     let two = start(config).await.expect("it is the leader now");
@@ -306,7 +306,8 @@ async fn a_wrong_backup_key_does_not_replace_the_existing_one() {
         assert_eq!(std::fs::read(&file).expect("still there"), right);
     }
     let elsewhere = pair.store.bucket().replace("updates?", "updates/elsewhere?");
-    let config = NodeConfig { bucket: Some(elsewhere.parse().expect("an address")), ..pair.config("one") };
+    let mut config = pair.config("one");
+    config.startup.bucket = Some(elsewhere.parse().expect("an address"));
     import_key(&config, &"0".repeat(64)).await.expect_err("there is no backup");
     assert_eq!(std::fs::read(&file).expect("still there"), right);
 }
@@ -314,7 +315,8 @@ async fn a_wrong_backup_key_does_not_replace_the_existing_one() {
 #[tokio::test]
 async fn a_seed_without_a_bucket_needs_no_lease() {
     let pair = SeedPair::new().await;
-    let config = NodeConfig { bucket: None, ..pair.config("one") };
+    let mut config = pair.config("one");
+    config.startup.bucket = None;
     pair.stop("one", start_offline(config).await.expect("started")).await;
     assert_eq!(pair.store.paths(), Vec::<String>::new());
     assert!(!pair.directory("one").join("bucket.key").exists());

@@ -60,7 +60,7 @@ impl CallHandler {
             }
             let text = "this is a test: alarms of this node arrive here".to_owned();
             let event = NodeEvent { kind: EventKind::Alarm, product: None, version: None, peer: None, text };
-            let alarm = alarm(config.settings.name.as_ref(), &runtime.events.add(&event, &runtime.actor, wall_clock()));
+            let alarm = alarm(runtime.engine.name(), &runtime.events.add(&event, &runtime.actor, wall_clock()));
             Ok((config.notify.clone(), config.data_dir.clone(), alarm))
         });
         let (targets, directory, alarm) = making.await??;

@@ -11,8 +11,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use updraft_api::messages::{ApiRequest, ErrorBody, ErrorCode, RequestProgress, ResponseLine};
 use updraft_api::{ApiCall, reply};
-use updraft_config::NodeConfig;
-use updraft_engine::io::Actor;
+use updraft_engine::io::{Actor, LiveSettings};
 use updraft_protocol::key::SharedSigner;
 use updraft_protocol::peer::PeerId;
 use updraft_publisher::keys::PassphraseProvider;
@@ -83,10 +82,10 @@ impl RunningNode {
         let _ = self.event_loop.passphrases.set(unlock);
     }
 
-    /// Applies new limits, budgets and maintenance windows. All other settings need a restart.
-    pub async fn configure(&self, config: NodeConfig) {
+    /// Applies the settings that need no restart.
+    pub async fn configure(&self, settings: LiveSettings) {
         // A stopping node needs no configuration.
-        let _ = self.event_loop.run(|runtime| Box::pin(runtime.configure(config))).await;
+        let _ = self.event_loop.run(|runtime| Box::pin(runtime.configure(settings))).await;
     }
 
     /// Waits until the node has installed another version of Updraft. The caller must then start that version in place

@@ -11,10 +11,10 @@ use updraft_api::ApiCall;
 use updraft_api::server::{ApiServer, BindError};
 use updraft_api::views::SubscriptionView;
 use updraft_config::web_seed::WebSeedUrl;
-use updraft_config::{NodeConfig, NodeRole, SubscriptionConfig};
-use updraft_engine::Engine;
+use updraft_config::{NodeConfig, NodeRole, StartupConfig, SubscriptionConfig};
 use updraft_engine::io::{Effect, EventKind, Input, LeaseStatus, NodeEvent, Now, SwarmInput};
 use updraft_engine::peers::peer_of;
+use updraft_engine::{Engine, EngineSnapshot};
 use updraft_gateway::{GatewayError, RouteSet, ServedRepository as _};
 use updraft_network::port_mapping;
 use updraft_network::swarm::{self, SwarmConfig, SwarmError, SwarmHandle, SwarmIdentity};
@@ -117,11 +117,18 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
 ///
 /// If the data directory is in use, or cannot be opened.
 pub async fn start_offline(config: NodeConfig) -> Result<RunningNode, StartError> {
-    let notify = Vec::new();
-    let map_port = false;
-    let assigned = None;
-    let config = NodeConfig { ticket: None, http: None, metrics: None, notify, map_port, assigned, ..config };
-    Box::pin(begin(NodeConfig { adopt_wait_seconds: 0, launched_from: None, ..config }, false)).await
+    let startup = StartupConfig {
+        ticket: None,
+        http: None,
+        metrics: None,
+        notify: Vec::new(),
+        map_port: false,
+        assigned: None,
+        adopt_wait_seconds: 0,
+        launched_from: None,
+        ..config.startup
+    };
+    Box::pin(begin(NodeConfig { startup, settings: config.settings }, false)).await
 }
 
 /// A node's state as loaded from its directory, and its network.
@@ -149,25 +156,25 @@ async fn load(config: &mut NodeConfig, is_online: bool, stop: &CancellationToken
     let (storage, lease) = failover::open(config, stop).await?;
     if lease.as_ref().is_some_and(|lease| lease.status() != LeaseStatus::Unconfirmed) {
         // The bucket knows better than peers what was signed last.
-        config.adopt_wait_seconds = 0;
+        config.startup.adopt_wait_seconds = 0;
     }
-    let identity::LoadedIdentity { identity, signer, replaced } = load_identity(config, &storage).await?;
+    let identity::LoadedIdentity { identity, signer, replaced } = load_identity(&config.startup, &storage).await?;
     if let Some(why) = replaced {
         tracing::warn!("{why}: the node has a new identity, and `updraft fleet` lists it as a new machine");
     }
-    config.role = role(config, &storage, is_online)?;
+    config.startup.role = role(&config.startup, &storage, is_online)?;
     let peer_id = identity.peer_id();
     let now = Now { wall: wall_clock(), mono_ms: 0 };
     let (swarm_inputs, inputs) = mpsc::channel(INPUT_CAPACITY);
     let (swarm, followed, web_seeds) = if is_online {
-        let listen = config.listen.clone();
-        let servers = config.http_servers();
-        let mdns = config.mdns;
+        let listen = config.startup.listen.clone();
+        let servers = config.startup.http_servers();
+        let mdns = config.startup.mdns;
         blocking(move || firewall::allow(&listen, &servers, mdns)).await;
         let blocks = Arc::new(blocks::StoreBlocks(storage.store.clone()));
-        let swarm = swarm::spawn(&network(config, &storage, identity), blocks, swarm_inputs)?;
-        let web_seeds = web_seeds::all(&config.web_seeds, storage.ticket.as_ref());
-        (swarm, restore::subscriptions(config, &storage)?, web_seeds)
+        let swarm = swarm::spawn(&network(&config.startup, &storage, identity), blocks, swarm_inputs)?;
+        let web_seeds = web_seeds::all(&config.startup.web_seeds, storage.ticket.as_ref());
+        (swarm, restore::subscriptions(&mut config.startup, &storage)?, web_seeds)
     } else {
         (SwarmHandle::offline(), RestoredSubscriptions::default(), Vec::new())
     };
@@ -183,7 +190,7 @@ async fn load(config: &mut NodeConfig, is_online: bool, stop: &CancellationToken
     }
     effects.extend(faulty.iter().filter_map(|one| Some(alarm(Some(one.product.clone()), one.reason.clone()?))));
     if is_online
-        && config.role == NodeRole::Seed
+        && config.startup.role == NodeRole::Seed
         && let Some(view) = engine.catalog()
     {
         storage.keys.check_online(&view.trusted)?;
@@ -202,6 +209,8 @@ async fn begin(mut config: NodeConfig, is_online: bool) -> Result<RunningNode, S
     // If the start fails, this guard stops the tasks that already run.
     let running = stop.clone().drop_guard();
     let loaded = load(&mut config, is_online, &stop).await?;
+    // The live settings belong to the engine from here on.
+    let config = config.startup;
     let LoadedNode { storage, lease, peer_id, signer, swarm, inputs, web_seeds, engine, effects, assigned, faulty } =
         loaded;
     let (step_sender, steps) = mpsc::channel(CALL_CAPACITY);
@@ -218,7 +227,7 @@ async fn begin(mut config: NodeConfig, is_online: bool) -> Result<RunningNode, S
     let renewed = CancellationToken::new();
     let followed = [&config.subscriptions[..], &assigned].concat();
     let installs =
-        InstallWorkers::new(&storage, &result_sender, config.settings.keep_releases, &followed, &stop, &replaced);
+        InstallWorkers::new(&storage, &result_sender, config.fixed.keep_releases, &followed, &stop, &replaced);
     let (listening_sender, listening) = watch::channel(Vec::new());
     let fetcher = web_seeds::NodeBackend { http: http_backend.clone(), me: peer_id.clone(), signer };
     // A seed, and a node that follows nothing and only publishes, are there to upload.
@@ -250,7 +259,7 @@ async fn begin(mut config: NodeConfig, is_online: bool) -> Result<RunningNode, S
         lifetime: LifetimeTraffic::restore(&storage.state),
         events: EventLog::new(SystemTime::now()),
         http_backend,
-        served_catalog: None,
+        served: EngineSnapshot::default(),
         listening: listening_sender,
         http,
         started,
@@ -285,7 +294,7 @@ async fn report_metered(inputs: mpsc::Sender<Input>) {
 
 /// Determines whether the data directory belongs to a seed or a peer. Fails if an online node is configured for the
 /// other role.
-fn role(config: &NodeConfig, storage: &NodeStorage, is_online: bool) -> Result<NodeRole, OpenError> {
+fn role(config: &StartupConfig, storage: &NodeStorage, is_online: bool) -> Result<NodeRole, OpenError> {
     let role = if storage.ticket.is_none() { NodeRole::Seed } else { NodeRole::Peer };
     match (config.role, role) {
         (NodeRole::Seed, NodeRole::Peer) if is_online => Err(OpenError::NotASeed(config.data_dir.clone())),
@@ -295,7 +304,7 @@ fn role(config: &NodeConfig, storage: &NodeStorage, is_online: bool) -> Result<N
 }
 
 /// Loads or creates the node's identity.
-async fn load_identity(config: &NodeConfig, storage: &NodeStorage) -> Result<identity::LoadedIdentity, StartError> {
+async fn load_identity(config: &StartupConfig, storage: &NodeStorage) -> Result<identity::LoadedIdentity, StartError> {
     let data_dir = config.data_dir.clone();
     let storage = storage.clone();
     let loading = blocking(move || {
@@ -306,7 +315,7 @@ async fn load_identity(config: &NodeConfig, storage: &NodeStorage) -> Result<ide
 }
 
 /// Builds the network settings from the node's configuration.
-fn network(config: &NodeConfig, storage: &NodeStorage, identity: SwarmIdentity) -> SwarmConfig {
+fn network(config: &StartupConfig, storage: &NodeStorage, identity: SwarmIdentity) -> SwarmConfig {
     let members_keys = storage.members_keys.clone();
     SwarmConfig {
         identity,
@@ -316,7 +325,7 @@ fn network(config: &NodeConfig, storage: &NodeStorage, identity: SwarmIdentity) 
         external: config.external.clone(),
         mdns: config.mdns,
         bootstrap: storage.ticket.iter().flat_map(|ticket| &ticket.addresses).filter_map(|a| peer_of(a)).collect(),
-        max_peers: config.settings.max_peers,
+        max_peers: config.fixed.max_peers,
         private_keys: Arc::new(move |role: &[PublicKey]| members_keys.signing_keys(role).unwrap_or_default()),
     }
 }
@@ -324,7 +333,7 @@ fn network(config: &NodeConfig, storage: &NodeStorage, identity: SwarmIdentity) 
 /// Creates the channel for local API calls and returns both ends. An online node also opens the control socket, which
 /// feeds that channel.
 fn serve_commands(
-    config: &NodeConfig,
+    config: &StartupConfig,
     is_online: bool,
     http_backend: &Arc<HttpBackend>,
     stop: &CancellationToken,
@@ -338,7 +347,7 @@ fn serve_commands(
 }
 
 async fn serve_http(
-    config: &NodeConfig,
+    config: &StartupConfig,
     http_backend: &Arc<HttpBackend>,
     stop: &CancellationToken,
 ) -> Result<Option<SocketAddr>, GatewayError> {

@@ -32,7 +32,7 @@ async fn machines_of_a_group_update_one_after_another_once_their_hooks_agree() {
     let free = cluster.scratch().join("free");
     // Each health check logs the name of its machine, so one file shows whether two were on probation at the same time.
     let configure = |config: &mut NodeConfig| {
-        let name = config.data_dir.file_name().expect("a name").display().to_string();
+        let name = config.startup.data_dir.file_name().expect("a name").display().to_string();
         let health = HealthPolicy {
             check: HealthProbe::Command(shell(&format!("echo {name} >> '{}'", checks.display()))),
             interval_ms: 20,
@@ -46,7 +46,8 @@ async fn machines_of_a_group_update_one_after_another_once_their_hooks_agree() {
         let command = shell(&format!("test -e '{}' || exit 75", free.display()));
         let ask = PreInstallHook { command, timeout_ms: 30_000, max_defer_s: 86_400 };
         let settings = ActivationSettings { hook: Some(ask), health: Some(health), ..ActivationSettings::default() };
-        config.subscriptions = vec![SubscriptionConfig { settings, ..subscription(Some(config.data_dir.join("app"))) }];
+        config.startup.subscriptions =
+            vec![SubscriptionConfig { settings, ..subscription(Some(config.startup.data_dir.join("app"))) }];
         config.settings.labels = [("group".parse().expect("a key"), "web".parse().expect("a value"))].into();
     };
     cluster.add_mirrors(MACHINES, configure).await;
