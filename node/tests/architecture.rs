@@ -125,11 +125,20 @@ fn only_the_platform_names_an_operating_system() {
 }
 
 #[test]
-fn only_the_legacy_module_of_a_crate_names_the_first_version() {
+fn only_the_legacy_module_of_a_crate_names_the_previous_version() {
     for root in &source_roots() {
         let legacy = code_in(root, "legacy");
-        let is_stray = |found: &(PathBuf, String)| found.1.contains("0.1.0") && !legacy.contains(found);
+        let is_stray = |found: &(PathBuf, String)| found.1.contains("0.2.0") && !legacy.contains(found);
         assert_eq!(code_in(root, "").into_iter().filter(is_stray).collect::<Vec<_>>(), []);
+    }
+}
+
+/// A comment may still say where an old file comes from.
+#[test]
+fn no_code_names_an_unsupported_version() {
+    for root in &source_roots() {
+        let found: Vec<_> = code_in(root, "").into_iter().filter(|(_, line)| line.contains("0.1.0")).collect();
+        assert_eq!(found, []);
     }
 }
 

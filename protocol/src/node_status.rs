@@ -73,9 +73,9 @@ pub struct NodeStatus {
     pub name: Option<Label>,
     /// The machine's labels, at most [`MAX_LABELS`](crate::limits::MAX_LABELS).
     pub labels: Labels,
-    /// The node's software and version, such as `updraft/0.1.0`.
+    /// The node's software and version, such as `updraft/0.2.0`.
     pub agent: Option<Label>,
-    /// The platform whose builds the node installs; `None` from a node with 0.1.0.
+    /// The platform whose builds the node installs; `None` until it has reported one.
     #[serde(default, skip_serializing_if = "is_default")]
     pub platform: Option<Platform>,
     /// The revision of the [overrides](crate::members::MachineOverrides) that the machine has applied.
@@ -84,7 +84,7 @@ pub struct NodeStatus {
     /// Those overrides, for a seed that has lost them; `None` if there are none, and from a node with 0.2.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overrides: Option<Box<crate::members::MachineOverrides>>,
-    /// The highest schema of patches that the node applies. Updraft 0.1.0 does not report it.
+    /// The highest schema of patches that the node applies. Only a seed with 0.2.0 reads it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub patch_schema: Option<u64>,
     /// The closed gates that block pending updates, one per product: the gate that will open last. At most

@@ -204,7 +204,7 @@ pub struct FleetNode {
     pub labels: Labels,
     /// The version of Updraft that the node runs.
     pub agent: Option<Label>,
-    /// The node's operating system and processor; `None` for a node with 0.1.0.
+    /// The node's operating system and processor; `None` until it has reported them.
     #[serde(default)]
     pub platform: Option<Platform>,
     /// The IP address from which the node connected last.

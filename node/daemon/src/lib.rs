@@ -2,6 +2,6 @@
 //! [`doctor`] diagnoses a node. This crate never prints and parses no arguments: the program `updraft` does.
 
 pub mod doctor;
-pub mod legacy;
+mod legacy;
 mod notifier;
 pub mod runtime;

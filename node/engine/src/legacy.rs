@@ -1,12 +1,10 @@
-//! The parts of the engine that exist only for the nodes and records of Updraft 0.1.0. The engine recognises such a node
-//! with [`updraft_protocol::legacy`].
+//! The parts of the engine that exist only for Updraft 0.2.0, and for the records that its fleets still hold from 0.1.0.
 
 use semver::Version;
 use updraft_protocol::members::{MachineOverrides, TicketClaims};
-use updraft_protocol::names::ReleaseId;
 use updraft_protocol::node_status::NodeStatus;
 
-use crate::io::DeviceRecord;
+use crate::io::{DeviceRecord, NodeRecord};
 
 impl DeviceRecord {
     /// Whether an install of `version` has ended since the last success. A record of 0.1.0 lists no failures, and each
@@ -17,16 +15,11 @@ impl DeviceRecord {
     }
 }
 
-/// The reason why the seed cannot label, hold or retry the machine `name`.
-pub(crate) fn override_refusal(name: &str) -> String {
-    format!("{name} has Updraft 0.1.0, which takes no orders from the seed; update it first")
-}
-
-/// The warning for a critical release on a channel that needs approval.
-pub(crate) fn critical_warning(build: &ReleaseId) -> String {
-    format!(
-        "{build} is marked as critical; on this channel only machines with Updraft 0.1.0 skip their maintenance windows for it"
-    )
+impl NodeRecord {
+    /// Lets a machine that a recovery under 0.2.0 has restricted wait for an operator. It may still trust the thief.
+    pub(crate) fn convert_restriction(&mut self) {
+        self.is_known_by_grant |= std::mem::take(&mut self.needs_upgrade);
+    }
 }
 
 /// Completes undelivered overrides that 0.2.0 has saved without a history. They replace the `reported` revision.

@@ -46,8 +46,6 @@ pub mod policy;
 pub mod publisher_keys;
 pub mod signer_program;
 
-pub use self::patches::PatchBases;
-
 /// A failure to publish.
 #[derive(Debug, thiserror::Error)]
 pub enum PublishError {

@@ -9,7 +9,6 @@ use semver::Version;
 use updraft_api::channels::{ChannelChangeView, ChannelRequest, ChannelsView};
 use updraft_api::fleet::parse_variant;
 use updraft_api::messages::ApiRequest;
-use updraft_daemon::legacy;
 use updraft_daemon::runtime::startup::open::wall_clock;
 use updraft_engine::publish::policy::{ChannelChange, ChannelSettings, SettingUpdate};
 use updraft_protocol::names::{Channel, Product, parse_version};
@@ -342,8 +341,7 @@ pub(crate) fn unassign(args: UnassignArgs, global: &GlobalArgs, output: &mut Out
 fn show(target: Option<ChannelSpec>, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let (product, channel) = target.map_or((None, None), |target| (Some(target.product), target.channel));
     let request = ApiRequest::Channels { product, channel };
-    let mut view: ChannelsView = api::call_seed_or_start(global, request, output)?.view;
-    legacy::complete_channels(&mut view, wall_clock());
+    let view: ChannelsView = api::call_seed_or_start(global, request, output)?.view;
     output.print(&view, render)?;
     if view.channels.is_empty() {
         output.note("there are no channels yet; publishing a release makes one");

@@ -5,7 +5,6 @@ use updraft_api::members::{GuestsRequest, RevokeRequest, TicketChangeRequest, Ti
 use updraft_api::messages::ApiRequest;
 use updraft_api::register::TicketsView;
 use updraft_api::results::{ClosedTicket, GuestsView, RevokeView, TicketView, TokenView};
-use updraft_daemon::legacy;
 
 use super::output::{Painter, printable};
 use super::publisher::open_key;
@@ -65,7 +64,7 @@ pub(crate) fn ticket(args: TicketArgs, global: &GlobalArgs, output: &mut Output)
     };
     output.print(&view, render_tickets)?;
     if view.tickets.is_empty() {
-        output.note(legacy::NO_TICKETS_NOTE);
+        output.note("this seed knows no ticket; one that it has no record of is listed once a machine has used it");
     }
     Ok(ExitCode::Ok)
 }

@@ -14,7 +14,6 @@ use serde_json::Value;
 use updraft_api::client::{ApiClient, ClientError, decode};
 use updraft_api::messages::{ApiRequest, PublishRequest};
 use updraft_config::{NodeConfig, NodeRole};
-use updraft_daemon::legacy;
 use updraft_daemon::runtime::publishing::publish as runtime;
 use updraft_daemon::runtime::startup::inspect;
 use updraft_engine::io::Actor;
@@ -69,12 +68,6 @@ impl SeedFlags {
             Ok(()) => {
                 // Packing may take longer than the node waits for a request.
                 let files = open_files(data_dir, &mut request, output)?;
-                if let ApiRequest::Publish(request) = &mut request
-                    && request.content.is_some()
-                    && let Ok(node) = api::call(data_dir, &ApiRequest::Status { explain: false }, output)
-                {
-                    legacy::adapt_publish_request(request, &node);
-                }
                 (api::call_with(ApiClient::connect(data_dir)?, &request, files, output)?, false)
             }
             Err(ClientError::Unreachable { .. }) if inspect::role(data_dir) == NodeRole::Seed => {

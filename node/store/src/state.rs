@@ -31,7 +31,6 @@ use updraft_platform::atomic::steps::{self, DiskStep};
 use updraft_platform::file::{free_space, open_private, reserve};
 use updraft_platform::lock::lock;
 
-pub use self::artifacts::VouchedKeys;
 pub use self::installs::DirectoryReleases;
 use super::schema;
 

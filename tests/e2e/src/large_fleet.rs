@@ -124,7 +124,7 @@ fn node(number: u32, now: UtcTime) -> (PeerId, NodeRecord) {
             _ => format!("till-{site}-{number:04}"),
         })),
         labels: [(label("site"), label(site))].into(),
-        agent: Some(label("updraft/0.1.0")),
+        agent: Some(label("updraft/0.2.0")),
         closed: Some(closed).filter(|closed| !closed.gate.is_empty()).into_iter().collect(),
         ..NodeStatus::default()
     };

@@ -1,7 +1,6 @@
 //! Channels and their changes as text.
 
 use updraft_api::channels::{ChannelChangeView, ChannelRow, ChannelsView};
-use updraft_daemon::legacy;
 use updraft_engine::fleet::controller::{FAILED_EVERYWHERE, OfferCondition};
 use updraft_engine::fleet::impact::{AffectedMachines, MachineEffect};
 use updraft_engine::fleet::rollout_summary::{ChannelHealth, OfferSummary, StageState};
@@ -56,7 +55,6 @@ fn effect_text(effect: MachineEffect, group: &AffectedMachines) -> String {
         MachineEffect::Held => "cannot roll back before `updraft unhold` there",
         MachineEffect::NoBuild => "cannot roll back: no remaining release has a build for the platform",
         MachineEffect::Irreversible => "cannot roll back: an irreversible release has been started there",
-        MachineEffect::TooOld => legacy::SELECTOR_EFFECT,
     };
     let more = if group.machines > group.names.len() as u64 { ", ..." } else { "" };
     format!("{} ({}{more}) {text}", machines(group.machines), group.names.join(", "))

@@ -11,14 +11,14 @@ use super::{StateDb, StateError};
 /// Database key prefixes of artifact pins and of artifact encryption keys.
 const PINNED: &str = "pinned/";
 const KEYS: &str = "artifact_keys/";
-/// Prefix of the keys that the seed vouches for, and the key that says that those of 0.1.0 were sorted out.
+/// Prefix of the keys that the seed vouches for, and the mark without which 0.2.0 ignores them.
 const VOUCHED: &str = "vouched_keys/";
 const HAS_VOUCHED: &str = "has_vouched_keys";
 /// Database key of the secret from which a seed derives the encryption keys of artifacts.
 const SECRET: &str = "artifact_secret";
 
 /// The key of each artifact that the seed vouches for, with its voucher.
-pub type VouchedKeys = Vec<(Digest, (ArtifactKey, Option<Signed>))>;
+type VouchedKeys = Vec<(Digest, (ArtifactKey, Option<Signed>))>;
 
 /// The encryption keys of one artifact, each with the neighbour that sent it.
 type SentKeys = Vec<(PeerId, [u8; 32])>;
@@ -73,22 +73,17 @@ impl StateDb {
         self.put_fact(&format!("{VOUCHED}{artifact}"), key)
     }
 
-    /// Loads the keys that the seed vouches for. A database of 0.1.0 has none, and gets those of `import`, once.
+    /// Loads the keys that the seed vouches for.
     ///
     /// # Errors
     ///
     /// If the database cannot be read.
-    pub fn vouched_keys(&self, import: impl FnOnce() -> VouchedKeys) -> Result<VouchedKeys, StateError> {
-        if self.fact::<bool>(HAS_VOUCHED)?.is_some() {
-            return self.facts(VOUCHED);
+    pub fn vouched_keys(&self) -> Result<VouchedKeys, StateError> {
+        if self.fact::<bool>(HAS_VOUCHED)?.is_none() {
+            // On a full disk the next start tries again.
+            let _ = self.put_fact(HAS_VOUCHED, &true);
         }
-        let keys = import();
-        // On a full disk the next start imports them again.
-        let _ = keys
-            .iter()
-            .try_for_each(|(artifact, key)| self.put_vouched_key(artifact, key))
-            .and_then(|()| self.put_fact(HAS_VOUCHED, &true));
-        Ok(keys)
+        self.facts(VOUCHED)
     }
 
     /// Loads the encryption keys of all artifacts.

@@ -65,7 +65,7 @@ impl Runtime {
         Ok(TicketsView { schema: Schema, total: records.len(), tickets })
     }
 
-    /// The machines that `request` names, among those that wait or that a recovery has restricted.
+    /// The machines that `request` names. A name is first looked up among those that wait.
     fn machines_to_admit(&self, request: &AdmitRequest) -> Result<Vec<PeerId>, ErrorBody> {
         self.own_catalog()?;
         let waiting = self.engine.waiting_machines();

@@ -22,7 +22,6 @@ use updraft_protocol::time::UtcTime;
 use updraft_publisher::keys::KeyStore;
 
 use super::signing::SignedChange;
-use crate::legacy::UNBRAKED_MACHINES;
 use crate::runtime::Runtime;
 use crate::runtime::api::calls::{CallHandler, CallResult, failure, refusal_error, unverified};
 use crate::runtime::startup::open::wall_clock;
@@ -207,7 +206,7 @@ impl CallHandler {
                 return Ok(Some(signed));
             }
         }
-        braked.warnings.push(format!("the pause is not signed yet; the seed does that when it can write to its bucket. Until then, {UNBRAKED_MACHINES} and those that read only a web seed go on"));
+        braked.warnings.push("the pause is not signed yet; the seed does that when it can write to its bucket. Until then, machines that read only a web seed go on".to_owned());
         Ok(Some(braked))
     }
 }

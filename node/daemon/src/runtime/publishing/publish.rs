@@ -25,7 +25,7 @@ use updraft_api::reply::ReplySender;
 use updraft_config::NodeRole;
 use updraft_engine::io::{EventKind, Input, NodeEvent, OperatorCommand, PushedRole};
 use updraft_engine::metadata::catalog::CatalogView;
-use updraft_engine::publish::patch_bases::{patch_bases, recompression_support};
+use updraft_engine::publish::patch_bases::patch_bases;
 use updraft_engine::publish::push_rule::RuleError;
 use updraft_engine::publish::pushed::{self, NewRelease};
 use updraft_engine::publish::retire::retirable;
@@ -33,12 +33,11 @@ use updraft_platform::tasks::blocking;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::Manifest;
 use updraft_protocol::names::Product;
-use updraft_protocol::patch::RecompressionSupport;
 use updraft_protocol::release::Release;
 use updraft_protocol::tuf::RoleName;
 use updraft_publisher::keys::KeyStore;
 use updraft_publisher::publisher_keys::PublisherKeys;
-use updraft_publisher::{PatchBases, PreparedRelease, PublishError};
+use updraft_publisher::{PreparedRelease, PublishError};
 
 use self::response::{pause_warning, publish_view, stages};
 use super::signing::SignedChange;
@@ -349,42 +348,35 @@ impl PublishSession {
         &self,
         request: &Arc<PublishRequest>,
         prepared: &Arc<PreparedRelease>,
-    ) -> Result<(PatchBases, Vec<Digest>), ErrorBody> {
+    ) -> Result<(Vec<Arc<Release>>, Vec<Digest>), ErrorBody> {
         if request.no_patches || !prepared.may_have_patches() {
-            return Ok((PatchBases::default(), Vec::new()));
+            return Ok((Vec::new(), Vec::new()));
         }
         let view = self.wait_for_seed(false).await?;
         if is_listed(&prepared.release, &view) {
-            return Ok((PatchBases::default(), Vec::new()));
+            return Ok((Vec::new(), Vec::new()));
         }
         let wanted = request.clone();
         let new = prepared.clone();
         let known = view.clone();
-        let choosing = self.event_loop.query(move |runtime| {
-            let fleet = runtime.engine.fleet();
-            let releases = patch_bases(&new.release, &wanted.patch_from, &known, fleet);
-            PatchBases { releases, recompression: recompression_support(&wanted.product, fleet) }
-        });
+        let choosing = self
+            .event_loop
+            .query(move |runtime| patch_bases(&new.release, &wanted.patch_from, &known, runtime.engine.fleet()));
         let mut bases = choosing.await?;
-        if self.event_loop.is_seed() || bases.releases.is_empty() {
+        if self.event_loop.is_seed() || bases.is_empty() {
             return Ok((bases, Vec::new()));
         }
         // Only the seed knows what the fleet runs.
         let new = Some((prepared.clone(), request.clone()));
         let mut query = self.sign_role(&request.product, new, Vec::new(), view.clone()).await?;
         query.push.asks_bases = true;
-        bases.recompression = RecompressionSupport::Absent;
-        if let SubmitOutcome::Bases(artifacts, recompression) = self.submit(query).await? {
-            bases.recompression = recompression;
-            if request.patch_from.is_empty() {
-                bases.releases = artifacts
-                    .iter()
-                    .filter_map(|artifact| view.patch_partner(artifact, &prepared.release.id))
-                    .cloned()
-                    .collect();
-            }
+        if let SubmitOutcome::Bases(artifacts) = self.submit(query).await?
+            && request.patch_from.is_empty()
+        {
+            let partners = artifacts.iter().filter_map(|artifact| view.patch_partner(artifact, &prepared.release.id));
+            bases = partners.cloned().collect();
         }
-        let wanted = bases.releases.clone();
+        let wanted = bases.clone();
         let fetching = self.event_loop.run(move |runtime| Box::pin(runtime.fetch_bases(wanted)));
         let fetched = fetching.await?;
         let since = Instant::now();
@@ -403,7 +395,7 @@ impl PublishSession {
         &self,
         request: &Arc<PublishRequest>,
         prepared: &PreparedRelease,
-        bases: PatchBases,
+        bases: Vec<Arc<Release>>,
     ) -> Result<PreparedRelease, ErrorBody> {
         let request = request.clone();
         let mut prepared = prepared.clone();

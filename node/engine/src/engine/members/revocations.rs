@@ -240,7 +240,7 @@ impl Engine {
         self.members.unchecked.retain(|signed| !before.has(signed));
         let void = before.notices().iter().filter(|(signed, _)| !self.members.revoked.has(signed));
         if self.config.is_seed {
-            // Nodes with 0.1.0 know no access list.
+            // The next access list and an undo need the notices.
             let notices = void.map(|(_, notice)| notice.clone()).collect();
             self.sign_revocations(notices);
         } else {

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use semver::Version;
 use updraft_protocol::digest::Digest;
-use updraft_protocol::legacy::is_legacy_machine;
 use updraft_protocol::members::{MemberRole, TicketRole};
 use updraft_protocol::names::Product;
 use updraft_protocol::node_status::{Label, NodeStatus};
@@ -152,13 +151,6 @@ impl Engine {
                 status.labels.retain(|key, value| {
                     given.into_iter().chain([&claims.labels]).any(|given| given.get(key) == Some(value))
                 });
-            }
-            if self.fleet().get(peer).is_some_and(|node| node.needs_upgrade)
-                && status.agent.is_some()
-                && !is_legacy_machine(&status)
-            {
-                self.edit_machine(peer, |node| node.needs_upgrade = false);
-                self.claims_changed(vec![peer.clone()], now);
             }
             self.record_status(peer, status, now);
         }

@@ -9,7 +9,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rand::RngExt as _;
-use updraft_protocol::legacy::is_legacy_machine;
 use updraft_protocol::limits::MAX_LABELS;
 use updraft_protocol::members::{AccessHash, MachineOverrides, TicketRole};
 use updraft_protocol::node_status::{Labels, NodeStatus};
@@ -81,7 +80,9 @@ impl Engine {
         now: Now,
     ) -> Result<(), CommandRefusal> {
         let name = self.machine_name(peer);
-        let node = self.fleet().get(peer).ok_or_else(|| format!("no machine {name} is known here"))?;
+        if !self.fleet().contains_key(peer) {
+            return Err(format!("no machine {name} is known here").into());
+        }
         let before = self.overrides_of(peer).cloned().unwrap_or_default();
         let mut next = before.clone();
         let text = match change {
@@ -96,9 +97,6 @@ impl Engine {
                 );
                 self.save_fleet();
                 return Ok(());
-            }
-            _ if is_legacy_machine(&node.status) => {
-                return Err(legacy::override_refusal(&name).into());
             }
             MachineChange::Label(labels) => {
                 for (key, value) in labels {

@@ -83,10 +83,6 @@ impl Engine {
         let node = self.fleet().get(peer);
         let name = format!("{}:{}", followed.0, followed.1);
         let runs = node.and_then(|node| node.product(followed)).map(|record| record.runs.as_ref());
-        if runs == Some(None) {
-            // A first install disturbs nothing. Only machines with 0.1.0 request a turn for it.
-            return Ok(());
-        }
         let is_recalled = policy.zip(runs.flatten()).is_some_and(|(policy, runs)| policy.recalled.contains(runs));
         if policy.is_some_and(|policy| policy.pause.is_some()) && !is_recalled {
             return Err(format!("{name} is paused"));

@@ -36,7 +36,7 @@ impl Engine {
         now: Now,
     ) {
         if self.ticket_role(peer) != TicketRole::Machine {
-            // A customer's machine is outside the rolling update. Only one with 0.1.0 requests a turn.
+            // A customer's machine is outside the rolling update, and must not be able to block it.
             return self.send_turn(peer, true, String::new(), now);
         }
         let entitlement = self.entitlement_of(peer);

@@ -4,7 +4,6 @@
 
 use std::collections::BTreeMap;
 
-use updraft_protocol::legacy::is_legacy_machine;
 use updraft_protocol::members::{Refusal, Signed, TicketClaims};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
@@ -66,22 +65,17 @@ impl Engine {
         }
     }
 
-    /// Enrols waiting machines, whatever their tickets say, and gives machines with 0.1.0 their products back after a
-    /// recovery.
+    /// Enrols waiting machines, whatever their tickets say.
     pub(in crate::engine) fn admit_machines(&mut self, peers: Vec<PeerId>, now: Now) -> Result<(), CommandRefusal> {
         let waiting = self.waiting_machines();
-        let needs_upgrade = |peer: &PeerId| self.fleet().get(peer).is_some_and(|node| node.needs_upgrade);
-        if let Some(peer) = peers.iter().find(|peer| !waiting.contains_key(*peer) && !needs_upgrade(peer)) {
+        if let Some(peer) = peers.iter().find(|peer| !waiting.contains_key(*peer)) {
             return Err(CommandRefusal::NothingToDo(format!(
                 "{} does not wait for admission",
                 self.machine_name(peer)
             )));
         }
         for peer in &peers {
-            let Some(WaitingMachine { claims, .. }) = waiting.get(peer) else {
-                self.edit_machine(peer, |node| node.needs_upgrade = false);
-                continue;
-            };
+            let claims = &waiting[peer].claims;
             // The machine's own word on its terms may be signed with a stolen key.
             let claims = self.tickets().get(&claims.id()).map_or(claims, |record| &record.claims);
             let until = claims.member_for_s.map(|seconds| now.wall.plus_seconds(seconds.into()));
@@ -99,14 +93,10 @@ impl Engine {
     /// Distrusts what a thief of this seed may have done `since` a time. He knew every ticket, so machines that have
     /// joined since wait for an operator. `former_grants` are for the seed's new identity, by the stolen keys.
     pub(in crate::engine) fn recover(&mut self, since: UtcTime, former_grants: Vec<Signed>, now: Now) {
-        let is_affected =
-            |node: &NodeRecord| node.claims.is_some() && (node.first_seen >= since || is_legacy_machine(&node.status));
+        let is_affected = |node: &NodeRecord| node.claims.is_some() && node.first_seen >= since;
         let affected = self.fleet().iter().filter(|(_, node)| is_affected(node));
         for peer in affected.map(|(peer, _)| peer.clone()).collect::<Vec<_>>() {
-            self.edit_machine(&peer, |node| {
-                node.is_known_by_grant |= node.first_seen >= since;
-                node.needs_upgrade = is_legacy_machine(&node.status);
-            });
+            self.edit_machine(&peer, |node| node.is_known_by_grant = true);
         }
         // The only record without a ticket is that of the stolen identity.
         let seeds = self.fleet().iter().filter(|(_, node)| node.claims.is_none());
