@@ -5,11 +5,13 @@ page:update-updraft() {
     next_release
     run seed '--rollout'
     until_on peer "readlink /opt/updraft/current | grep -F $next"
+    until_on peer "readlink /proc/[0-9]*/exe | grep -F /opt/updraft/releases/$next"
     run seed 'channel rollback'
     until_on peer "readlink /opt/updraft/current | grep -F $version"
     run seed unassign
-    until_on peer '! test -e /opt/updraft/current && updraft status'
+    until_on peer '! test -e /opt/updraft/current && ! test -e /opt/updraft/releases && updraft status'
+    on peer 'systemctl show --property NRestarts updraft-peer | grep -x NRestarts=0' || fail "the unit went down"
     on seed "mkdir target ~/Downloads && cp -r updraft-$next target/ && cp -r updraft-$next ~/Downloads/"
-    means[0.2.0]=$next
+    means['0.2.0']=$next
     run seed
 }

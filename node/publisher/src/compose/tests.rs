@@ -1,4 +1,5 @@
-//! Tests of making a release from images in each format. `tests/system/containers` covers Compose itself and registries.
+//! Tests of making a release from images in each format. `tests/system/containers` covers Compose itself and
+//! registries.
 
 use std::fs;
 

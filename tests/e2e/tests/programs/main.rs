@@ -27,7 +27,6 @@ mod sboms;
 mod second_seed;
 mod self_update;
 mod signers;
-mod systemd;
 mod team;
 mod update_path;
 
