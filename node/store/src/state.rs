@@ -10,6 +10,7 @@ mod facts;
 mod fleet;
 mod history;
 mod installs;
+pub mod keys;
 mod memory;
 mod peers;
 mod repository;

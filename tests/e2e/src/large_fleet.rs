@@ -18,6 +18,7 @@ use updraft_protocol::outcome::{InstallOutcome, InstallReport};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
 use updraft_simulation::repository::members::claims;
+use updraft_store::state::keys::TRAFFIC;
 
 use crate::cluster::{Cluster, call, product, until_free};
 use crate::now;
@@ -59,7 +60,7 @@ pub async fn start(machines: u32) -> (Cluster, PathBuf) {
     let opened = NodeStorage::open(&data_dir, None).expect("the seed has stopped");
     let nodes: Vec<_> = (0..machines).map(|number| node(number, now())).collect();
     opened.state.put_nodes(&nodes, &[]).expect("written");
-    opened.state.put_fact("traffic", &traffic(u64::from(machines))).expect("written");
+    opened.state.put_fact(&TRAFFIC.typed(), &traffic(u64::from(machines))).expect("written");
     drop(opened);
     until_free(&data_dir).await;
     cluster.start_seed_in(data_dir.clone(), |_| {}).await;

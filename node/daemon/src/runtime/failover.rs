@@ -314,7 +314,7 @@ impl LeaderLease {
     async fn save_position(&self) {
         let state = self.writer.storage.state.clone();
         let fact = (self.address.clone(), lock(&self.state).position());
-        if let Err(error) = blocking(move || state.put_fact(POSITION_KEY, &fact)).await {
+        if let Err(error) = blocking(move || state.put_fact(&POSITION_KEY, &fact)).await {
             tracing::warn!(%error, "the position of the last backup could not be saved");
         }
     }

@@ -6,16 +6,8 @@ use updraft_protocol::members::{ArtifactKey, Signed};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
 
+use super::keys::{ARTIFACT_KEYS, ARTIFACT_SECRET, HAS_VOUCHED_KEYS, PINS, VOUCHED_KEYS};
 use super::{StateDb, StateError};
-
-/// Database key prefixes of artifact pins and of artifact encryption keys.
-const PINNED: &str = "pinned/";
-const KEYS: &str = "artifact_keys/";
-/// Prefix of the keys that the seed vouches for, and the mark without which 0.2.0 ignores them.
-const VOUCHED: &str = "vouched_keys/";
-const HAS_VOUCHED: &str = "has_vouched_keys";
-/// Database key of the secret from which a seed derives the encryption keys of artifacts.
-const SECRET: &str = "artifact_secret";
 
 /// The key of each artifact that the seed vouches for, with its voucher.
 type VouchedKeys = Vec<(Digest, (ArtifactKey, Option<Signed>))>;
@@ -30,14 +22,14 @@ impl StateDb {
     ///
     /// If the database cannot be written.
     pub fn put_pin(&self, artifact: &Digest, until: UtcTime) -> Result<(), StateError> {
-        self.put_fact(&format!("{PINNED}{artifact}"), &until)
+        self.put_fact(&PINS.key(artifact), &until)
     }
 
     /// # Errors
     ///
     /// If the database cannot be written.
     pub fn remove_pin(&self, artifact: &Digest) -> Result<(), StateError> {
-        self.remove_fact(&format!("{PINNED}{artifact}"))
+        self.remove_fact(&PINS.key(artifact))
     }
 
     /// Every artifact that is protected from garbage collection, with the time at which its protection ends.
@@ -46,7 +38,7 @@ impl StateDb {
     ///
     /// If the database cannot be read.
     pub fn pins(&self) -> Result<Vec<(Digest, UtcTime)>, StateError> {
-        self.facts(PINNED)
+        self.facts(&PINS)
     }
 
     /// Stores the encryption keys of an artifact, each with the neighbour that sent it.
@@ -55,22 +47,22 @@ impl StateDb {
     ///
     /// If the database cannot be written.
     pub fn put_artifact_keys(&self, artifact: &Digest, keys: &[(PeerId, [u8; 32])]) -> Result<(), StateError> {
-        self.put_fact(&format!("{KEYS}{artifact}"), keys)
+        self.put_fact(&ARTIFACT_KEYS.key(artifact), &keys.to_vec())
     }
 
     /// # Errors
     ///
     /// If the database cannot be written.
     pub fn remove_artifact_keys(&self, artifact: &Digest) -> Result<(), StateError> {
-        self.remove_fact(&format!("{VOUCHED}{artifact}"))?;
-        self.remove_fact(&format!("{KEYS}{artifact}"))
+        self.remove_fact(&VOUCHED_KEYS.key(artifact))?;
+        self.remove_fact(&ARTIFACT_KEYS.key(artifact))
     }
 
     /// # Errors
     ///
     /// If the database cannot be written.
     pub fn put_vouched_key(&self, artifact: &Digest, key: &(ArtifactKey, Option<Signed>)) -> Result<(), StateError> {
-        self.put_fact(&format!("{VOUCHED}{artifact}"), key)
+        self.put_fact(&VOUCHED_KEYS.key(artifact), key)
     }
 
     /// Loads the keys that the seed vouches for.
@@ -79,11 +71,11 @@ impl StateDb {
     ///
     /// If the database cannot be read.
     pub fn vouched_keys(&self) -> Result<VouchedKeys, StateError> {
-        if self.fact::<bool>(HAS_VOUCHED)?.is_none() {
+        if self.fact(&HAS_VOUCHED_KEYS)?.is_none() {
             // On a full disk the next start tries again.
-            let _ = self.put_fact(HAS_VOUCHED, &true);
+            let _ = self.put_fact(&HAS_VOUCHED_KEYS, &true);
         }
-        self.facts(VOUCHED)
+        self.facts(&VOUCHED_KEYS)
     }
 
     /// Loads the encryption keys of all artifacts.
@@ -92,21 +84,21 @@ impl StateDb {
     ///
     /// If the database cannot be read.
     pub fn artifact_keys(&self) -> Result<Vec<(Digest, SentKeys)>, StateError> {
-        self.facts(KEYS)
+        self.facts(&ARTIFACT_KEYS)
     }
 
     /// # Errors
     ///
     /// If the database cannot be written.
     pub fn put_artifact_secret(&self, secret: &[u8; 32]) -> Result<(), StateError> {
-        self.put_fact(SECRET, secret)
+        self.put_fact(&ARTIFACT_SECRET, secret)
     }
 
     /// # Errors
     ///
     /// If the database cannot be read.
     pub fn artifact_secret(&self) -> Result<Option<[u8; 32]>, StateError> {
-        self.fact(SECRET)
+        self.fact(&ARTIFACT_SECRET)
     }
 }
 
@@ -126,7 +118,7 @@ mod tests {
             database.put_pin(artifact, until).expect("pinned");
         }
         // An unreadable pin has no effect.
-        database.put_fact("pinned/nonsense", "x").expect("put");
+        database.put_text("pinned/nonsense", "7").expect("put");
         drop(database);
         let database = StateDb::open(&path).expect("opened again");
         database.remove_pin(&one).expect("removed");

@@ -4,32 +4,22 @@ use updraft_engine::io::{DeviceKey, DeviceRecord, NodeRecord, TicketRecord};
 use updraft_protocol::members::MachineOverrides;
 use updraft_protocol::peer::PeerId;
 
-use super::{StateDb, StateError, facts, to_json};
-
-/// Database key prefixes of node records and of device records.
-const NODE: &str = "node ";
-const DEVICE: &str = "device ";
-/// Database key prefixes of the register. 0.1.0 rewrites a node record without the fields that it does not know.
-const TICKET: &str = "ticket ";
-const OVERRIDES: &str = "overrides ";
-
-fn device_key(device: &DeviceKey) -> String {
-    format!("{DEVICE}{}", to_json(device))
-}
+use super::keys::{DEVICES, NODES, OVERRIDES, TICKETS};
+use super::{StateDb, StateError, facts};
 
 impl StateDb {
     /// # Errors
     ///
     /// If the database cannot be written.
     pub fn put_device(&self, device: &DeviceKey, record: &DeviceRecord) -> Result<(), StateError> {
-        self.put_fact(&device_key(device), record)
+        self.put_fact(&DEVICES.key(device), record)
     }
 
     /// # Errors
     ///
     /// If the database cannot be written.
     pub fn remove_device(&self, device: &DeviceKey) -> Result<(), StateError> {
-        self.remove_fact(&device_key(device))
+        self.remove_fact(&DEVICES.key(device))
     }
 
     /// Loads the records of all devices that update from this node. Records that this version of Updraft cannot read
@@ -39,8 +29,7 @@ impl StateDb {
     ///
     /// If the database cannot be read.
     pub fn devices(&self) -> Result<Vec<(DeviceKey, DeviceRecord)>, StateError> {
-        let rows = self.facts::<String, DeviceRecord>(DEVICE)?.into_iter();
-        Ok(rows.filter_map(|(device, record)| Some((serde_json::from_str(&device).ok()?, record))).collect())
+        self.facts(&DEVICES)
     }
 
     /// Stores the `updated` node records and deletes the `removed` ones. Overrides stay, because machines keep them too.
@@ -51,9 +40,9 @@ impl StateDb {
     pub fn put_nodes(&self, updated: &[(PeerId, NodeRecord)], removed: &[PeerId]) -> Result<(), StateError> {
         self.write(|transaction| {
             for (peer, node) in updated {
-                facts::put(transaction, &format!("{NODE}{peer}"), &to_json(node))?;
+                facts::put(transaction, &NODES.key(peer), node)?;
             }
-            removed.iter().try_for_each(|peer| facts::remove(transaction, &format!("{NODE}{peer}")))
+            removed.iter().try_for_each(|peer| facts::remove(transaction, &NODES.key(peer)))
         })
     }
 
@@ -62,9 +51,7 @@ impl StateDb {
     /// If the database cannot be written.
     pub fn put_tickets(&self, records: &[TicketRecord]) -> Result<(), StateError> {
         self.write(|transaction| {
-            records
-                .iter()
-                .try_for_each(|record| facts::put(transaction, &format!("{TICKET}{}", record.key()), &to_json(record)))
+            records.iter().try_for_each(|record| facts::put(transaction, &TICKETS.key(&record.key()), record))
         })
     }
 
@@ -72,7 +59,7 @@ impl StateDb {
     ///
     /// If the database cannot be read.
     pub fn tickets(&self) -> Result<Vec<TicketRecord>, StateError> {
-        Ok(self.facts::<u64, _>(TICKET)?.into_iter().map(|(_, record)| record).collect())
+        Ok(self.facts(&TICKETS)?.into_iter().map(|(_, record)| record).collect())
     }
 
     /// # Errors
@@ -80,9 +67,7 @@ impl StateDb {
     /// If the database cannot be written.
     pub fn put_overrides(&self, all: &[(PeerId, MachineOverrides)]) -> Result<(), StateError> {
         self.write(|transaction| {
-            all.iter().try_for_each(|(peer, overrides)| {
-                facts::put(transaction, &format!("{OVERRIDES}{peer}"), &to_json(overrides))
-            })
+            all.iter().try_for_each(|(peer, overrides)| facts::put(transaction, &OVERRIDES.key(peer), overrides))
         })
     }
 
@@ -90,7 +75,7 @@ impl StateDb {
     ///
     /// If the database cannot be read.
     pub fn overrides(&self) -> Result<Vec<(PeerId, MachineOverrides)>, StateError> {
-        self.facts(OVERRIDES)
+        self.facts(&OVERRIDES)
     }
 
     /// Loads the seed's records of all nodes in its fleet. Records that this version of Updraft cannot read are
@@ -100,7 +85,7 @@ impl StateDb {
     ///
     /// If the database cannot be read.
     pub fn nodes(&self) -> Result<Vec<(PeerId, NodeRecord)>, StateError> {
-        self.facts(NODE)
+        self.facts(&NODES)
     }
 }
 

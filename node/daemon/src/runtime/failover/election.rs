@@ -19,17 +19,15 @@ use updraft_protocol::meta::MetaFile;
 use updraft_protocol::node_status::Label;
 use updraft_publisher::mirror::bucket::Bucket;
 use updraft_store::SignedSet;
+use updraft_store::state::keys::{self, Key};
 
 use super::backup::{BackupKey, LeaderInfo, SeedBackup, no_randomness, save_key, versions};
 use super::{BACKUP_PATH, BackupWriter, FailoverError, LeaderLease, LeaseClock, MAX_BACKUP_BYTES, OtherLeader};
 use crate::runtime::startup::open::{NodeStorage, OpenError, wall_clock};
 
-/// Database keys of the bucket's address, this seed's last two run ids, the position of its last backup, and the
-/// previous leader.
-const ADDRESS_KEY: &str = "bucket";
-const RUN_IDS_KEY: &str = "in_charge";
-pub(super) const POSITION_KEY: &str = "backup_position";
-const PREDECESSOR_KEY: &str = "taken_from";
+const ADDRESS_KEY: Key<Option<BucketAddress>> = keys::BUCKET.typed();
+pub(super) const POSITION_KEY: Key<(BucketAddress, Option<BackupPosition>)> = keys::BACKUP_POSITION.typed();
+const PREDECESSOR_KEY: Key<Option<LeaderInfo>> = keys::PREDECESSOR.typed();
 /// The file that is written to test whether the store supports conditional writes.
 const PROBE_PATH: &str = "seed/test";
 
@@ -57,12 +55,12 @@ fn open_local(config: &NodeConfig) -> Result<(Option<NodeStorage>, Option<Bucket
     match (storage, named) {
         (Ok(storage), _) if storage.ticket.is_some() => Ok((Some(storage), None)),
         (Ok(storage), Some(named)) => {
-            storage.state.put_fact(ADDRESS_KEY, &named)?;
+            storage.state.put_fact(&ADDRESS_KEY, &named)?;
             Ok((Some(storage), named))
         }
         // A seed remembers its bucket: without it, it could sign metadata that conflicts with another seed's.
         (Ok(storage), None) => {
-            let known = storage.state.fact::<Option<BucketAddress>>(ADDRESS_KEY)?.flatten();
+            let known = storage.state.fact(&ADDRESS_KEY)?.flatten();
             Ok((Some(storage), known))
         }
         (Err(OpenError::NoRepository(_)), Some(Some(address))) if config.startup.role == NodeRole::Seed => {
@@ -181,9 +179,9 @@ async fn acquire(
 }
 
 fn directory_state(storage: &NodeStorage, address: &BucketAddress) -> Result<DirectoryState, OpenError> {
-    let position = storage.state.fact::<(BucketAddress, Option<BackupPosition>)>(POSITION_KEY)?;
+    let position = storage.state.fact(&POSITION_KEY)?;
     Ok(DirectoryState {
-        runs: storage.state.fact(RUN_IDS_KEY)?.unwrap_or_default(),
+        runs: storage.state.fact(&keys::RUN_IDS)?.unwrap_or_default(),
         versions: versions(&signed_set(storage)?),
         position: position.filter(|(bucket, _)| bucket == address).and_then(|(_, position)| position),
     })
@@ -325,7 +323,7 @@ fn update_directory(
             storage.store.save_signed(&storage.metadata, &backup.signed).map_err(OpenError::from)?;
         }
         DirectoryUpdate::Restore((backup, _)) => {
-            storage.state.put_fact(PREDECESSOR_KEY, &Some(&backup.holder)).map_err(OpenError::from)?;
+            storage.state.put_fact(&PREDECESSOR_KEY, &Some(backup.holder.clone())).map_err(OpenError::from)?;
         }
     }
     Ok(storage)
@@ -338,12 +336,12 @@ fn save_claim(
     directory: &DirectoryState,
     is_start: bool,
 ) -> Result<Option<LeaderInfo>, OpenError> {
-    storage.state.put_fact(ADDRESS_KEY, &Some(address))?;
-    storage.state.put_fact(RUN_IDS_KEY, &directory.runs)?;
-    storage.state.put_fact(POSITION_KEY, &(address, directory.position))?;
-    let predecessor = storage.state.fact::<Option<LeaderInfo>>(PREDECESSOR_KEY)?.flatten();
+    storage.state.put_fact(&ADDRESS_KEY, &Some(address.clone()))?;
+    storage.state.put_fact(&keys::RUN_IDS, &directory.runs)?;
+    storage.state.put_fact(&POSITION_KEY, &(address.clone(), directory.position))?;
+    let predecessor = storage.state.fact(&PREDECESSOR_KEY)?.flatten();
     if is_start {
-        storage.state.put_fact(PREDECESSOR_KEY, &None::<LeaderInfo>)?;
+        storage.state.put_fact(&PREDECESSOR_KEY, &None)?;
     }
     Ok(predecessor)
 }
