@@ -188,6 +188,9 @@ pub struct ClosedGate {
     /// The node's explanation of why the gate is closed, at most
     /// [`MAX_OUTCOME_TEXT_BYTES`](crate::limits::MAX_OUTCOME_TEXT_BYTES) long.
     pub reason: String,
+    /// Whether the gate delays the removal of a product that is no longer assigned. `None` if the node does not say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub is_removal: Option<bool>,
     pub opens_at: Option<UtcTime>,
 }
 

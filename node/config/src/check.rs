@@ -105,13 +105,9 @@ pub(super) fn no_effect_warnings(config: &NodeConfig, is_set: &dyn Fn(&str) -> b
         ),
         ("assigned", is_seed, "a seed installs only what its own settings name"),
     ];
-    let mut warnings: Vec<String> = Vec::new();
-    for (key, is_unused, why) in cases {
-        if is_unused && is_set(key) && !warnings.iter().any(|text| text.starts_with(key)) {
-            warnings.push(format!("{key} has no effect: {why}"));
-        }
-    }
-    warnings
+    let mut unused: Vec<_> = cases.into_iter().filter(|(key, is_unused, _)| *is_unused && is_set(key)).collect();
+    unused.dedup_by_key(|(key, ..)| *key);
+    unused.into_iter().map(|(key, _, why)| format!("{key} has no effect: {why}")).collect()
 }
 
 /// A directory's path and its real location. Without permission to inspect the directory, only the path is known.

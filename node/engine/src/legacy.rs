@@ -2,7 +2,7 @@
 
 use semver::Version;
 use updraft_protocol::members::{MachineOverrides, TicketClaims};
-use updraft_protocol::node_status::NodeStatus;
+use updraft_protocol::node_status::{ClosedGate, NodeStatus};
 
 use crate::io::{DeviceRecord, NodeRecord};
 
@@ -45,6 +45,14 @@ pub(crate) fn infer_overrides(
     MachineOverrides { revision: status.revision, labels, hold, ..known.clone() }
 }
 
+/// The beginning of the reason of a gate that delays a removal. 0.2.0 recognises a removal by it.
+pub(crate) const REMOVAL_PREFIX: &str = "its removal waits: ";
+
+/// Whether a gate delays a removal. A node with 0.2.0 says so only in the reason.
+pub(crate) fn is_removal(gate: &ClosedGate) -> bool {
+    gate.is_removal.unwrap_or_else(|| gate.reason.starts_with(REMOVAL_PREFIX))
+}
+
 #[cfg(test)]
 mod tests {
     use updraft_protocol::names::Channel;
@@ -65,5 +73,21 @@ mod tests {
             let inferred = infer_overrides(&status, None, &MachineOverrides::default());
             assert_eq!((inferred.revision, inferred.labels, inferred.hold.is_some()), (7, status.labels, is_held));
         }
+    }
+
+    #[test]
+    fn the_reason_of_a_gate_counts_only_without_the_field() {
+        let gate = |reason: &str, is_removal| ClosedGate {
+            product: "app".parse().expect("a name"),
+            channel: "stable".parse().expect("a name"),
+            gate: "hold".to_owned(),
+            reason: reason.to_owned(),
+            is_removal,
+            opens_at: None,
+        };
+        assert!(is_removal(&gate("its removal waits: held", None)));
+        assert!(!is_removal(&gate("held", None)));
+        assert!(is_removal(&gate("held", Some(true))));
+        assert!(!is_removal(&gate("its removal waits: held", Some(false))));
     }
 }

@@ -86,6 +86,7 @@ fn control() -> impl Strategy<Value = ControlMessage> {
                     channel: "beta".parse().expect("a name"),
                     gate: "min_from".to_owned(),
                     reason,
+                    is_removal: Some(false),
                     opens_at: (opens_at > 0).then(|| UtcTime::from_unix(opens_at)),
                 };
                 let last = attempt(&closed.reason);
@@ -196,6 +197,7 @@ fn closed(product: &str) -> ClosedGate {
         channel: Channel::stable(),
         gate: "hold".to_owned(),
         reason: String::new(),
+        is_removal: Some(false),
         opens_at: None,
     }
 }
@@ -276,6 +278,7 @@ fn the_longest_status_fits_a_frame() {
         channel: name(0).parse().expect("a name"),
         gate: "x".repeat(32),
         reason: text.clone(),
+        is_removal: Some(false),
         opens_at: Some(UtcTime::from_unix(0)),
         ..closed(&name(number))
     };

@@ -103,6 +103,7 @@ fn node(number: u32, now: UtcTime) -> (PeerId, NodeRecord) {
         channel: followed.1.clone(),
         gate: gate.to_owned(),
         reason: reason.to_owned(),
+        is_removal: Some(false),
         opens_at,
     };
     let version = |text: &str| text.parse().expect("a version");

@@ -10,8 +10,9 @@ use updraft_protocol::rollout::{ChannelPolicy, Offer, StageTarget};
 use updraft_protocol::time::UtcTime;
 
 use super::tally::result_of;
-use crate::install::plan::{GateName, OpenedBy, REMOVAL_PREFIX};
+use crate::install::plan::{GateName, OpenedBy};
 use crate::io::NodeRecord;
+use crate::legacy;
 
 /// The value that a node reports in place of a gate name while all gates are open and the release is downloading.
 pub(crate) const DOWNLOADING: &str = "downloading";
@@ -156,7 +157,7 @@ pub fn machine_status<'a>(
     // The report of a removal may be from before the product was assigned again.
     let is_assigned =
         || policy.is_some_and(|policy| policy.assigned_to.iter().any(|to| to.includes(&node.status.labels)));
-    if let Some(removal) = node.closed_gate(followed).filter(|closed| closed.reason.starts_with(REMOVAL_PREFIX))
+    if let Some(removal) = node.closed_gate(followed).filter(|closed| legacy::is_removal(closed))
         && !(failure.is_some() && is_assigned())
     {
         return MachineStatus::from_gate(removal, true);
@@ -255,6 +256,7 @@ mod tests {
             channel: app().1,
             gate: gate.to_owned(),
             reason: "why".to_owned(),
+            is_removal: Some(false),
             opens_at: None,
         }));
         node

@@ -97,6 +97,7 @@ fn install_inputs(peer: &PeerId, artifact: Digest) -> Vec<SwarmInput> {
         channel: Channel::stable(),
         gate: "downloading".to_owned(),
         reason: "it is being downloaded".to_owned(),
+        is_removal: Some(false),
         opens_at: None,
     };
     let status = |closed, minor, outcome: Option<InstallOutcome>| {

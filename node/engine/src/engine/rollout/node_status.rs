@@ -22,7 +22,7 @@ use updraft_protocol::transfer::ControlMessage;
 use crate::engine::Engine;
 use crate::fleet::machine_status::DOWNLOADING;
 use crate::install::Subscription;
-use crate::install::plan::{GateName, PlanVerdict, REMOVAL_PREFIX};
+use crate::install::plan::{GateName, PlanVerdict};
 use crate::io::token_bucket::{TokenBucket, TokenRate};
 use crate::io::{Effect, EventKind, NodeRecord, Now, StoreEffect, SwarmEffect, WallTimer};
 use crate::transfer::wanted::DownloadStage;
@@ -77,8 +77,7 @@ fn has_changed(old: &NodeStatus, new: &NodeStatus) -> bool {
         (&old.product, &old.channel, &old.gate) == (&new.product, &new.channel, &new.gate)
             && same_opening
             && !is_other_turn
-            // A seed tells a waiting removal from a waiting install by the reason alone.
-            && old.reason.starts_with(REMOVAL_PREFIX) == new.reason.starts_with(REMOVAL_PREFIX)
+            && old.is_removal == new.is_removal
     };
     (&old.name, &old.labels, old.revision, &old.products, old.closed.len())
         != (&new.name, &new.labels, new.revision, &new.products, new.closed.len())
@@ -93,6 +92,7 @@ impl Engine {
             channel: channel.clone(),
             gate: GateName::Machine.to_string(),
             reason: truncate_message(reason),
+            is_removal: Some(false),
             opens_at: None,
         });
         let closed: Vec<ClosedGate> =
@@ -159,7 +159,7 @@ impl Engine {
         };
         let product = subscription.spec.product.clone();
         let channel = subscription.spec.channel.clone();
-        Some(ClosedGate { product, channel, gate, reason, opens_at })
+        Some(ClosedGate { product, channel, gate, reason, is_removal: Some(plan.is_removal()), opens_at })
     }
 
     /// Builds the record that a seed would keep of this node, and adds the products that this node mirrors.
@@ -317,6 +317,7 @@ mod tests {
                 channel: "stable".parse().expect("a name"),
                 gate: gate.to_owned(),
                 reason: reason.to_owned(),
+                is_removal: Some(false),
                 opens_at: Some(UtcTime::from_unix(opens_at)),
             }],
             ..NodeStatus::default()
@@ -325,7 +326,9 @@ mod tests {
         assert!(!has_changed(&old, &status("freshness", "the head is 90002 s old", 1_030)));
         assert!(has_changed(&old, &status("freshness", "the head is 90002 s old", 1_060)), "it opens later");
         assert!(has_changed(&old, &status("hold", "inventory week", 1_000)));
-        assert!(has_changed(&old, &status("freshness", &format!("{REMOVAL_PREFIX}the head is old"), 1_000)));
+        let mut removal = old.clone();
+        removal.closed[0].is_removal = Some(true);
+        assert!(has_changed(&old, &removal));
         assert!(has_changed(&old, &NodeStatus::default()), "nothing is closed any more");
         let renamed = NodeStatus { name: Some("kiosk-4".parse().expect("a name")), ..old.clone() };
         assert!(has_changed(&old, &renamed));

@@ -308,7 +308,14 @@ fn a_later_stage_passes_without_machines_and_held_or_gone_ones_are_none() {
     let [held, gone] = ["office", "office"].map(|ring| fleet.join(ring));
     let (product, channel) = app();
     let gate = "hold".to_owned();
-    fleet.machines[held].0.closed.push(ClosedGate { product, channel, gate, reason: String::new(), opens_at: None });
+    fleet.machines[held].0.closed.push(ClosedGate {
+        product,
+        channel,
+        gate,
+        reason: String::new(),
+        is_removal: Some(false),
+        opens_at: None,
+    });
     fleet.send(held);
     fleet.publish(1, "ring=lab@now,ring=office@now,100@now");
     fleet.report(0, 1, InstallOutcome::Installed);

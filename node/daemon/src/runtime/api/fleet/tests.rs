@@ -44,6 +44,7 @@ fn machines() -> BTreeMap<PeerId, NodeRecord> {
             channel: Channel::stable(),
             gate: gate.to_owned(),
             reason: "it is not its turn".to_owned(),
+            is_removal: Some(false),
             opens_at: Some(at(60)),
         };
         let runs = if number == 9 { Version::new(2, 0, 0) } else { Version::new(1, number.into(), 0) };
