@@ -86,6 +86,14 @@ fn imports_of_the_engine_are_recognised() {
     assert!(imported_folders("use super::catalog::CatalogView;", 2).is_empty());
 }
 
+#[test]
+fn the_runtime_does_not_import_the_doctor() {
+    let mut lines = code_in(&Path::new(NODE).join("daemon/src"), "runtime");
+    assert!(!lines.is_empty(), "the runtime has moved: this test looks at nothing");
+    lines.retain(|(_, line)| line.contains("::doctor") || line.contains("doctor::"));
+    assert_eq!(lines, []);
+}
+
 /// Words by which code names an operating system.
 const SYSTEMS: [&str; 21] = [
     "std::os::",

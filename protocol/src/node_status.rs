@@ -113,10 +113,14 @@ impl NodeStatus {
         for reduce in reductions {
             let length = serde_json::to_vec(&self).map_or(0, |json| json.len()) + ENVELOPE_BYTES;
             if length <= MAX_CONTROL_FRAME_BYTES as usize {
-                break;
+                return self;
             }
             self.overrides = None;
             self.products.values_mut().for_each(reduce);
+        }
+        // The reason says it too.
+        for gate in &mut self.closed {
+            gate.is_removal = None;
         }
         self
     }

@@ -7,6 +7,7 @@ use updraft_engine::io::Now;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::time::UtcTime;
 
+use super::conditions::{Condition, ConditionKind};
 use super::traffic::{LifetimeView, LimitsView, TrafficView};
 use super::views::{MemberRole, ReachabilityView, RepositoryView, Schema, StatusView};
 
@@ -50,10 +51,20 @@ pub struct FailoverView {
 }
 
 impl FailoverView {
-    /// Describes each other seed whose heartbeats have stopped.
-    pub fn silences(&self) -> impl Iterator<Item = String> {
-        let silent = self.others.iter().filter(|seed| seed.silent);
-        silent.map(|seed| self.role.other().silence_text(&seed.name, seed.heard_at))
+    /// The conditions of the bucket, and of the other seeds.
+    pub fn conditions(&self) -> Vec<Condition> {
+        let mut found = Vec::new();
+        if let Some(error) = &self.bucket_error {
+            found.push(
+                ConditionKind::BucketUnusable.problem(format!("this {} cannot use its bucket: {error}", self.role)),
+            );
+        }
+        for seed in self.others.iter().filter(|seed| seed.silent) {
+            let message = self.role.other().silence_text(&seed.name, seed.heard_at);
+            let hint = "docs/how-to/replace-a-seed.md says how to fail over, and how to retire a standby";
+            found.push(ConditionKind::SeedSilent.problem(message).with_subject(&seed.name).with_hint(hint));
+        }
+        found
     }
 }
 
@@ -65,7 +76,8 @@ impl StatusView {
     /// The status of a standby, which has no identity, no network and no metadata. It has all fields nevertheless, so
     /// that clients need no second format.
     pub fn of_standby(config: &NodeConfig, repository: Digest, now: Now, failover: FailoverView) -> Self {
-        Self {
+        let conditions = failover.conditions();
+        let mut status = Self {
             schema: Schema,
             role: config.startup.role,
             standing: MemberRole::Seed,
@@ -90,7 +102,8 @@ impl StatusView {
             subscriptions: Vec::new(),
             transfer: TrafficView::default(),
             lifetime: LifetimeView::new(now.wall),
-            warnings: failover.bucket_error.iter().cloned().chain(failover.silences()).collect(),
+            conditions: Vec::new(),
+            warnings: Vec::new(),
             clock: None,
             signing: None,
             limits: LimitsView::default(),
@@ -98,6 +111,8 @@ impl StatusView {
             artifacts: Vec::new(),
             web_seeds: Vec::new(),
             failover: Some(failover),
-        }
+        };
+        status.add_conditions(conditions);
+        status
     }
 }

@@ -9,6 +9,7 @@
 
 pub mod channels;
 pub mod client;
+pub mod conditions;
 mod error;
 pub mod failover;
 pub mod fleet;

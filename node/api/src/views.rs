@@ -22,6 +22,7 @@ use updraft_protocol::node_status::Label;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
 
+use super::conditions::Condition;
 use super::failover::FailoverView;
 use super::gc::DiskView;
 use super::traffic::{ArtifactView, LifetimeView, LimitsView, TrafficView};
@@ -49,7 +50,9 @@ impl<'de> Deserialize<'de> for Schema {
 
 /// Deserialises an enum, and returns its default for an unknown variant. A node that updates itself may be newer than
 /// the packaged command that reads its response.
-fn if_known<'de, D: Deserializer<'de>, T: DeserializeOwned + Default>(deserializer: D) -> Result<T, D::Error> {
+pub(crate) fn if_known<'de, D: Deserializer<'de>, T: DeserializeOwned + Default>(
+    deserializer: D,
+) -> Result<T, D::Error> {
     serde_json::Value::deserialize(deserializer).map(|word| serde_json::from_value(word).unwrap_or_default())
 }
 
@@ -80,7 +83,10 @@ pub struct StatusView {
     pub subscriptions: Vec<SubscriptionView>,
     pub transfer: TrafficView,
     pub lifetime: LifetimeView,
-    /// Problems that an operator should solve, in sentences.
+    /// Problems that an operator should solve.
+    #[serde(default)]
+    pub conditions: Vec<Condition>,
+    /// The conditions as sentences, without those in `second_seed` and `repository.equivocations`.
     pub warnings: Vec<String>,
     pub clock: Option<ClockView>,
     /// Whether the seed can sign metadata. `None` on a peer or a standby.

@@ -36,6 +36,7 @@ use self::event_loop::{EventLoop, LoopStep};
 use self::install::directories::{InstallJob, InstallWorkers};
 use self::install::journal::PersistResult;
 use self::monitoring::alarms;
+use self::monitoring::conditions::ConditionMonitor;
 use self::monitoring::events::EventLog;
 use self::monitoring::trace;
 use self::startup::open::{NodeStorage, wall_clock};
@@ -99,7 +100,7 @@ struct Runtime {
     /// The number of installs and rollbacks that operators have requested.
     request_count: u64,
     remote_calls: api::remote::RemoteCalls,
-    expiry: alarms::NextExpiryCheck,
+    monitor: ConditionMonitor,
     disk: usage::DiskUsage,
     lifetime: traffic::LifetimeTraffic,
     events: EventLog,
@@ -196,7 +197,7 @@ impl Runtime {
         self.input(Input::Tick).await;
         self.share_uplink().await;
         self.check_suspects().await;
-        self.warn_of_expiry();
+        self.monitor_conditions().await;
         self.measure_disk();
         self.track_traffic().await;
     }

@@ -9,8 +9,7 @@ use updraft_installer::{InstallDir, is_system_command};
 use updraft_platform::{access, file, firewall, service};
 use updraft_protocol::names::Channel;
 
-use super::{FindingList, NodeFacts, NodeLiveness, Severity};
-use crate::notifier;
+use super::{FindingLevel, FindingList, NodeFacts, NodeLiveness};
 
 /// Free disk space, in bytes, below which the doctor warns. Below `FULL_DISK_BYTES`, nothing can be published.
 const LOW_DISK_BYTES: u64 = 1 << 30;
@@ -116,9 +115,9 @@ pub(super) fn check_updates(facts: &NodeFacts<'_>, found: &mut FindingList) {
     for row in facts.status().into_iter().flat_map(|status| &status.subscriptions) {
         let is_blocker = |gate: &&GateView| gate.gate == "machine" && gate.verdict != GateVerdict::Open;
         let (level, reason) = match &row.gates {
-            Some(gates) => (Severity::Problem, gates.iter().find(is_blocker).map(|gate| &gate.reason)),
+            Some(gates) => (FindingLevel::Problem, gates.iter().find(is_blocker).map(|gate| &gate.reason)),
             // The node does not even follow the product.
-            None => (Severity::Warning, row.reason.as_ref()),
+            None => (FindingLevel::Warning, row.reason.as_ref()),
         };
         if let Some(reason) = reason {
             found.add(level, format!("{} cannot be installed: {reason}", row.product), "");
@@ -168,14 +167,6 @@ pub(super) fn disk(facts: &NodeFacts<'_>, found: &mut FindingList) {
         ..FULL_DISK_BYTES => found.problem(text, hint),
         FULL_DISK_BYTES..LOW_DISK_BYTES => found.warn(text, hint),
         _ => found.ok(text),
-    }
-}
-
-/// Checks that alarms are delivered.
-pub(super) fn check_alarms(facts: &NodeFacts<'_>, found: &mut FindingList) {
-    let warnings = facts.status().into_iter().flat_map(|status| &status.warnings);
-    for warning in warnings.filter(|warning| warning.starts_with(notifier::ERROR_PREFIX)) {
-        found.warn(warning, "correct [[notify]] in updraft.toml, and restart the node");
     }
 }
 
@@ -251,10 +242,11 @@ mod tests {
             view: None,
             unreadable: None,
             is_copy: false,
+            reported: Vec::new(),
         };
         let mut found = FindingList::default();
         check_install_dirs(&facts, &mut found);
-        let [DoctorFinding { level: Severity::Problem, text, .. }] = &found.all[..] else { panic!("{found:?}") };
+        let [DoctorFinding { level: FindingLevel::Problem, text, .. }] = &found.all[..] else { panic!("{found:?}") };
         assert!(text.contains("nothing can be installed in") && text.contains("belongs to user 'root'"), "{text}");
     }
 }

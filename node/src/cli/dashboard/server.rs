@@ -207,7 +207,7 @@ impl DashboardState {
 
     async fn diagnose(&self) -> Response {
         let data_dir = self.data_dir.clone();
-        // The directory of a remote seed cannot be examined. Its status has the warnings.
+        // The directory of a remote seed cannot be examined. Its status has the conditions.
         let findings =
             if self.seed.is_some() { Vec::new() } else { blocking(move || doctor::examine(&data_dir)).await.findings };
         json(StatusCode::OK, &DoctorResponse { findings, may_change: self.may_change })

@@ -13,8 +13,6 @@ use updraft_api::messages::{ApiRequest, ApiResponse, ErrorBody, ErrorCode};
 use updraft_api::reply::ReplySender;
 use updraft_api::results::GuestsView;
 use updraft_api::views::{HistoryView, Schema, StatusView};
-use updraft_config::NodeRole;
-use updraft_engine::install::Subscription;
 use updraft_engine::io::{CommandRefusal, OperatorCommand, RollbackOptions};
 use updraft_gateway::ServedRepository as _;
 use updraft_platform::tasks::{blocking, spawn};
@@ -23,10 +21,12 @@ use updraft_protocol::names::{Platform, Product};
 use updraft_protocol::release::Release;
 
 use super::{trust, views};
+use crate::conditions;
 use crate::runtime::Runtime;
 use crate::runtime::access::members;
 use crate::runtime::event_loop::EventLoop;
 use crate::runtime::publishing::ceremony;
+use crate::runtime::startup::open::wall_clock;
 use crate::runtime::transfer::delivery::OutputFile;
 use crate::runtime::transfer::traffic;
 
@@ -187,7 +187,7 @@ impl CallHandler {
         handling.await?
     }
 
-    /// Returns the node's status. At a seed, the status includes warnings about the keys on disk.
+    /// Returns the node's status. At a seed, the status includes the conditions of the keys on disk.
     async fn status(&self, explain: bool) -> CallResult {
         let querying = self
             .event_loop
@@ -195,7 +195,7 @@ impl CallHandler {
         let (mut status, catalog) = querying.await?;
         if let Some(view) = catalog {
             let keys = self.event_loop.storage.keys.clone();
-            status.warnings.extend(blocking(move || ceremony::key_warnings(&keys, &view.trusted)).await);
+            status.add_conditions(blocking(move || conditions::of_keys(&keys, &view.trusted, wall_clock())).await);
         }
         Ok(ApiResponse::Status(status))
     }
@@ -204,7 +204,7 @@ impl CallHandler {
 impl Runtime {
     pub(crate) fn status(&self, explain: bool) -> StatusView {
         let now = self.now();
-        StatusView {
+        let mut status = StatusView {
             schema: Schema,
             role: self.config.role,
             standing: self.engine.role(),
@@ -229,7 +229,8 @@ impl Runtime {
                 .collect(),
             transfer: traffic::totals(&self.engine, &self.counters, self.http_backend.throttle()),
             lifetime: self.lifetime.view.clone(),
-            warnings: self.warnings(),
+            conditions: Vec::new(),
+            warnings: Vec::new(),
             clock: Some(trust::clock(&self.engine, now)),
             signing: self.signing_view(),
             limits: traffic::limits(&self.engine),
@@ -237,27 +238,9 @@ impl Runtime {
             artifacts: traffic::artifacts(&self.engine, self.http_backend.throttle()),
             web_seeds: self.engine.web_seeds(now),
             failover: self.event_loop.lease.as_ref().map(|lease| lease.view()),
-        }
-    }
-
-    fn warnings(&self) -> Vec<String> {
-        let mut warnings: Vec<String> = self.storage.store.warnings().to_vec();
-        warnings.extend(self.engine.refused().map(views::refusal_text));
-        warnings.extend(trust::warnings(&self.engine, self.now()));
-        warnings.extend(self.write_error.get().or_else(|| self.installs.write_error()));
-        warnings.extend(self.installs.gc_errors());
-        warnings.extend(self.notifier.errors());
-        if let Some(failover) = self.event_loop.lease.as_ref().map(|lease| lease.view()) {
-            let is_new = |error: &String| !warnings.iter().any(|warning| warning.contains(error));
-            warnings.extend(failover.bucket_error.clone().filter(is_new).into_iter().chain(failover.silences()));
-        }
-        warnings.extend(self.engine.subscriptions().iter().filter_map(Subscription::left_behind));
-        if self.config.role == NodeRole::Seed {
-            warnings.extend(self.pause_warnings());
-            warnings.extend(self.engine.expiry_warning(self.now().wall));
-            warnings.extend(self.engine.waiting_warning());
-        }
-        warnings
+        };
+        status.add_conditions(self.conditions_in_memory());
+        status
     }
 
     /// Finds the release of `version`. If no version is given, finds the release that `platform` would be offered. If

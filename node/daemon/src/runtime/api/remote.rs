@@ -92,7 +92,12 @@ fn redact(claims: &TicketClaims, response: &mut ApiResponse) {
         ApiResponse::History(view) => {
             view.entries.retain(|row| row.product.as_ref().is_some_and(|product| claims.covers(product)));
         }
-        ApiResponse::Status(view) => (view.subscriptions, view.artifacts, view.warnings) = Default::default(),
+        ApiResponse::Status(view) => {
+            view.subscriptions.clear();
+            view.artifacts.clear();
+            view.conditions.clear();
+            view.warnings.clear();
+        }
         _ => {}
     }
 }

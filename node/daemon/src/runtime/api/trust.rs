@@ -1,10 +1,10 @@
 //! The node's trust state for `status`, and the parts that an operator may change: bans and the clock.
 
+use updraft_api::conditions::{Condition, ConditionKind};
 use updraft_api::messages::{ApiResponse, ErrorBody, ErrorCode};
 use updraft_api::views::{ClockView, SigningState, SigningView};
 use updraft_config::NodeRole;
 use updraft_engine::io::{Now, OperatorCommand, PeerBan};
-use updraft_engine::metadata::catalog::CatalogView;
 use updraft_engine::metadata::clock::expiry_advice;
 use updraft_engine::{Engine, SigningReadiness};
 use updraft_protocol::peer::PeerId;
@@ -13,9 +13,6 @@ use super::calls::failure;
 use super::views;
 use crate::runtime::Runtime;
 use crate::runtime::storage::worker::DiskJob;
-
-/// Maximum number of refused TUF targets that get an individual warning.
-const MAX_WARNED: usize = 20;
 
 /// Minimum length of a peer id suffix that is accepted in place of the full id, in characters.
 const MIN_PEER_CHARS: usize = 8;
@@ -41,12 +38,10 @@ pub(crate) fn banned(engine: &Engine) -> Vec<PeerBan> {
     bans
 }
 
-/// The beginning of the warning about releases whose files a seed lacks.
-pub(crate) const MISSING_PREFIX: &str = "the files of ";
-/// Maximum number of releases that this warning names.
+/// Maximum number of missing releases that a condition names.
 const MAX_NAMED_RELEASES: usize = 10;
 
-fn missing_releases(engine: &Engine) -> Option<String> {
+fn missing_releases(engine: &Engine) -> Option<Condition> {
     let missing = engine.missing_releases();
     let mut names: Vec<String> =
         missing.iter().take(MAX_NAMED_RELEASES).map(|release| release.id.to_string()).collect();
@@ -54,44 +49,35 @@ fn missing_releases(engine: &Engine) -> Option<String> {
         names.push(format!("and {} more", missing.len() - names.len()));
     }
     let names = (!names.is_empty()).then(|| names.join(", "))?;
-    Some(format!("{MISSING_PREFIX}{names} are missing on this seed; it fetches them from any peer that has them"))
+    let message = format!("the files of {names} are missing on this seed; it fetches them from any peer that has them");
+    let hint = "if no machine has them any more, do not roll back to these releases";
+    Some(ConditionKind::ReleasesMissing.warning(message).with_hint(hint))
 }
 
-/// Warnings about connectivity, the clock, signing and metadata.
-pub(crate) fn warnings(engine: &Engine, now: Now) -> Vec<String> {
-    let mut warnings = Vec::new();
-    warnings.extend(engine.dial_error().map(|unreached| format!("no peer is connected: {unreached}")));
+/// The conditions of connectivity, the clock and metadata.
+pub(crate) fn conditions(engine: &Engine, now: Now) -> Vec<Condition> {
+    let mut found = Vec::new();
+    if let Some(unreached) = engine.dial_error() {
+        found.push(ConditionKind::NoPeers.warning(format!("no peer is connected: {unreached}")));
+    }
     let clock = engine.clock(now);
     if !clock.is_trusted() {
-        warnings.push(format!("{}; nothing is installed, and a seed signs nothing, meanwhile", clock.reason(now.wall)));
-    }
-    match engine.signing(now) {
-        SigningReadiness::Refused { reason, hint } if clock.is_trusted() => warnings.push(format!("{reason}; {hint}")),
-        SigningReadiness::Waiting(reason) => warnings.push(format!("this seed signs nothing yet: {reason}")),
-        SigningReadiness::Refused { .. } | SigningReadiness::Ready => {}
+        let message = format!("{}; nothing is installed, and a seed signs nothing, meanwhile", clock.reason(now.wall));
+        found.push(ConditionKind::ClockUntrusted.problem(message));
     }
     if let Some((role, since)) = engine.expired_role(now) {
-        warnings.push(format!(
-            "{role} metadata expired at {since}: this node runs and serves what it has, and installs nothing new; {}",
-            expiry_advice(now.wall)
-        ));
+        let message = format!(
+            "{role} metadata expired at {since}: this node runs and serves what it has, and installs nothing new"
+        );
+        let condition = ConditionKind::MetadataExpired.problem(message);
+        found.push(condition.with_subject(role.as_str()).with_hint(expiry_advice(now.wall)));
     }
     if engine.memory().is_full() {
-        warnings.push(
-            "the list of remembered releases is full: changes of new releases are not detected any more".to_owned(),
-        );
+        let message = "the list of remembered releases is full: changes of new releases are not detected any more";
+        found.push(ConditionKind::MemoryFull.warning(message));
     }
-    warnings.extend(missing_releases(engine));
-    warnings.extend(engine.catalog().into_iter().flat_map(|view| refused_targets(view)));
-    warnings
-}
-
-/// Returns warnings about the signed TUF targets that this node has refused, with the reasons.
-pub(crate) fn refused_targets(view: &CatalogView) -> impl Iterator<Item = String> {
-    let first = view.refused.iter().take(MAX_WARNED);
-    let first = first.map(|(path, reason)| format!("a signed target is refused: {path}: {reason}"));
-    let others = Some(view.refused.len().saturating_sub(MAX_WARNED)).filter(|others| *others > 0);
-    first.chain(others.map(|others| format!("{others} more signed targets are refused")))
+    found.extend(missing_releases(engine));
+    found
 }
 
 impl Runtime {

@@ -40,9 +40,10 @@ use updraft_publisher::publisher_keys::PublisherKeys;
 use updraft_publisher::{PreparedRelease, PublishError};
 
 use self::response::{pause_warning, publish_view, stages};
+use super::retire;
 use super::signing::SignedChange;
 use super::submit::{SubmitOutcome, push_error};
-use super::{ceremony, retire};
+use crate::conditions;
 use crate::runtime::Runtime;
 use crate::runtime::api::calls::{CallHandler, CallResult, failure};
 use crate::runtime::api::views::fetch_progress as fetching_progress;
@@ -270,7 +271,9 @@ impl PublishSession {
             && let Ok(view) = self.wait_for_seed(true).await
         {
             let storage = self.event_loop.storage.clone();
-            response.warnings.extend(blocking(move || ceremony::expiry_warnings(&storage.keys, &view.trusted)).await);
+            let expiring =
+                blocking(move || conditions::expiring_roles(&storage.keys, &view.trusted, wall_clock())).await;
+            response.warnings.extend(expiring.iter().map(ToString::to_string));
         }
         Ok(ApiResponse::Publish(response))
     }

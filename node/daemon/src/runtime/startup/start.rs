@@ -35,9 +35,8 @@ use crate::runtime::api::http_backend::HttpBackend;
 use crate::runtime::event_loop::EventLoop;
 use crate::runtime::failover::{self, FailoverError, LeaderLease};
 use crate::runtime::install::directories::InstallWorkers;
-use crate::runtime::monitoring::alarms::NextExpiryCheck;
+use crate::runtime::monitoring::conditions::ConditionMonitor;
 use crate::runtime::monitoring::events::EventLog;
-use crate::runtime::publishing::ceremony;
 use crate::runtime::storage::pending_writes::WriteError;
 use crate::runtime::storage::usage::DiskUsage;
 use crate::runtime::storage::worker;
@@ -194,9 +193,6 @@ async fn load(config: &mut NodeConfig, is_online: bool, stop: &CancellationToken
         && let Some(view) = engine.catalog()
     {
         storage.keys.check_online(&view.trusted)?;
-        effects.extend(
-            ceremony::missing_key_warnings(&storage.keys, &view.trusted).into_iter().map(|text| alarm(None, text)),
-        );
     }
     effects.extend(lease.as_ref().and_then(LeaderLease::failover_notice).map(|text| alarm(None, text)));
     let lease = lease.map(Arc::new);
@@ -254,7 +250,7 @@ async fn begin(mut config: NodeConfig, is_online: bool) -> Result<RunningNode, S
         actor: Arc::default(),
         request_count: 0,
         remote_calls: std::collections::BTreeMap::new(),
-        expiry: NextExpiryCheck::default(),
+        monitor: ConditionMonitor::default(),
         disk: DiskUsage::default(),
         lifetime: LifetimeTraffic::restore(&storage.state),
         events: EventLog::new(SystemTime::now()),
