@@ -134,6 +134,17 @@ mod tests {
     }
 
     #[test]
+    fn overrides_outlast_the_record_of_their_machine() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let state = StateDb::open(&directory.path().join("state.db")).expect("opens");
+        let peer = PeerId::from_bytes(&[1; 4]).expect("a valid length");
+        let overrides = [(peer.clone(), MachineOverrides::default())];
+        state.put_overrides(&overrides).expect("written");
+        state.put_nodes(&[], &[peer]).expect("written");
+        assert_eq!(state.overrides().expect("read"), overrides);
+    }
+
+    #[test]
     fn nodes_last_until_they_are_forgotten() {
         let directory = tempfile::tempdir().expect("a directory");
         let peer = |number: u8| PeerId::from_bytes(&[number; 4]).expect("a valid length");

@@ -203,7 +203,9 @@ impl Engine {
         };
         seed.overrides.adopted.insert(peer.clone());
         seed.overrides.machines.insert(peer.clone(), reported.clone());
-        if seed.overrides.pending.contains(peer) {
+        let was_pending = seed.overrides.pending.remove(peer);
+        // A backup may have been taken between a change and the machine's report of it.
+        if was_pending && !reported.supersedes(own.revision) {
             let merged = merge(reported, own, &node.status.labels);
             self.set_overrides(vec![(peer.clone(), merged)], now);
         } else {

@@ -254,6 +254,21 @@ fn a_restored_seed_keeps_the_overrides_that_its_backup_lacks() {
 }
 
 #[test]
+fn a_restored_seed_does_not_repeat_a_change_that_was_delivered() {
+    let (mut network, repository) = fleet(0);
+    let node = add_named(&mut network, &repository, "till");
+    change(&mut network, node, MachineChange::Hold("repair".to_owned()));
+    let backup = network.back_up_seed();
+    change(&mut network, node, MachineChange::Release);
+    network.run_until(1_000, |_| false);
+    network.start_seed_from(&backup, false);
+    assert!(
+        network.run_until(300_000, |n| n.engine(0).overrides_of(n.id(node)) == Some(n.engine(node).own_overrides()))
+    );
+    assert_eq!(network.engine(node).own_overrides().hold, None);
+}
+
+#[test]
 fn a_machine_that_missed_many_changes_gets_the_last() {
     let (mut network, repository) = fleet(0);
     let node = add_named(&mut network, &repository, "till");
