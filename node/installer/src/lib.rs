@@ -30,6 +30,7 @@ mod removal;
 pub mod served;
 mod share;
 mod stage;
+mod subdirectories;
 mod tree_ops;
 
 use std::fs;

@@ -5,10 +5,9 @@ use std::sync::Arc;
 use semver::Version;
 use updraft_protocol::release::Release;
 
-use super::hook::HookPoll;
 use super::plan::InstallCause;
 use super::probation::Probation;
-use crate::io::{InstallState, InstalledRelease, ReleaseStep};
+use crate::io::{HookDeferral, InstallState, InstalledRelease, ReleaseStep};
 
 #[derive(Debug, Clone)]
 pub(super) struct InstallAttempt {
@@ -58,6 +57,15 @@ pub(super) enum AttemptState {
     Backoff,
     /// `current` points at a release that must be left. The next plan chooses the target of the rollback.
     Failed { cause: InstallCause, reason: String },
+}
+
+/// The runs of the pre-install hook for one unpacked release.
+#[derive(Debug, Clone, Default)]
+pub(super) struct HookPoll {
+    pub(super) result: Option<Result<(), HookDeferral>>,
+    pub(super) is_running: bool,
+    /// Time at which the hook last began or ended.
+    pub(super) at_ms: u64,
 }
 
 impl InstallAttempt {

@@ -6,9 +6,8 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::names::Platform;
 use updraft_protocol::release::Release;
 
-use super::attempt::{AttemptState, InstallAttempt};
+use super::attempt::{AttemptState, HookPoll, InstallAttempt};
 use super::health::WATCHDOG_MS;
-use super::hook::HookPoll;
 use super::plan::InstallCause;
 use super::probation::{Probation, ProbationStatus};
 use super::{ProgramState, Subscription, rollback};

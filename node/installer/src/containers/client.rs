@@ -6,12 +6,13 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use serde::Deserialize;
+use serde_json::Value;
 use updraft_platform::bounded;
 use updraft_platform::process::describe_exit;
 use updraft_platform::service::NOTIFY_VARIABLE;
 
 use super::ContainersError;
-use super::monitor::Container;
 
 /// Timeout of a call that changes no container.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -21,6 +22,30 @@ pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_secs(3_600);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// Maximum size of the engine's response, in bytes.
 const MAX_RESPONSE_BYTES: u64 = 64 * 1024 * 1024;
+
+/// The parts of `docker container inspect` that matter here.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct Container {
+    pub(super) id: String,
+    pub(super) restart_count: u64,
+    pub(super) state: Value,
+    config: Value,
+}
+
+impl Container {
+    pub(super) fn service(&self) -> &str {
+        self.config["Labels"]["com.docker.compose.service"].as_str().unwrap_or_default()
+    }
+
+    pub(super) fn is_failing(&self) -> bool {
+        self.state["Status"] == "restarting" || self.state["Status"] == "running" && self.health() == "unhealthy"
+    }
+
+    pub(super) fn health(&self) -> &str {
+        self.state["Health"]["Status"].as_str().unwrap_or_default()
+    }
+}
 
 /// A client for the containers of one Compose project.
 #[derive(Debug)]

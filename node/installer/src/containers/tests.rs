@@ -7,7 +7,8 @@ use updraft_archive::test_util::disk;
 use updraft_platform::file::symlink;
 use updraft_protocol::digest::Digest;
 
-use super::monitor::{ApplicationState, Container};
+use super::client::Container;
+use super::monitor::ApplicationState;
 use super::*;
 
 struct Machine {
