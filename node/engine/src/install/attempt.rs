@@ -47,7 +47,8 @@ pub(super) enum AttemptState {
     /// `current` is being switched. A target that is still running needs no start. Next: `Starting`.
     Switching { target_is_running: bool },
     /// A release step runs. Next: `Switching` after `before-stop`; otherwise another step, `Starting` or `Failed`.
-    Stepping { step: ReleaseStep, since_ms: u64 },
+    /// The runtime times a step out, because only it knows how long the step has waited for the disk.
+    Stepping { step: ReleaseStep },
     /// The activation runs. Next: `Probation`, `Failed`, or the end.
     Starting { since_ms: u64 },
     /// The health is being checked. With `may_start`, the program may not be running yet, so a failed check
@@ -110,7 +111,7 @@ impl InstallAttempt {
             AttemptState::Unpacking { .. } | AttemptState::Unpacked { .. } => InstallState::Verified,
             _ if self.cause == InstallCause::Restart => InstallState::Committed,
             _ if self.cause.is_rollback() => InstallState::RollingBack,
-            AttemptState::Switching { .. } | AttemptState::Stepping { step: ReleaseStep::BeforeStop, .. } => {
+            AttemptState::Switching { .. } | AttemptState::Stepping { step: ReleaseStep::BeforeStop } => {
                 InstallState::Armed
             }
             AttemptState::Probation { .. } => InstallState::Probation,

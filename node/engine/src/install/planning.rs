@@ -205,7 +205,7 @@ impl Subscription {
                     // A repair restores the release that runs, even a yanked one.
                     attempt.is_cancellable = attempt.cause != InstallCause::Repair;
                 }
-                self.switch(false, now.mono_ms);
+                self.switch(false);
             }
         }
     }

@@ -138,7 +138,7 @@ impl Subscription {
             && disk.program != Some(ProgramFault::Ended)
             && (is_unit || entry.is_clean_stop || cause == InstallCause::Adoption);
         if cause.is_rollback() {
-            self.switch(is_running, now_ms);
+            self.switch(is_running);
         } else if has_switched && disk.current.is_none() && !failure.is_empty() {
             // Before the first release there was only the program that installed it.
             let reason = format!("`current` was taken away while the node did not run{failure}");
@@ -147,7 +147,7 @@ impl Subscription {
             let reason = format!("it was started {} times and did not prove itself{failure}", entry.attempts);
             self.fail(InstallCause::FailureRollback, reason);
         } else if is_repeated {
-            self.switch(false, now_ms);
+            self.switch(false);
         } else if is_running || has_survived {
             self.started(ProbationStart::Found(if has_survived { entry.remaining_ms } else { None }), now_ms);
         } else {

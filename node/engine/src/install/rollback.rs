@@ -106,7 +106,7 @@ impl Subscription {
             self.write_journal(InstallState::RollingBack, Some(outcome));
             self.emit(EventKind::InstallFailed, failed.version, text);
         }
-        self.switch(target_is_running, now_ms);
+        self.switch(target_is_running);
     }
 
     /// Quarantines a release that has failed, and returns the outcome for the journal.

@@ -173,7 +173,7 @@ impl Subscription {
     }
 
     /// Counts a start, writes it to the journal, and has the running release drained and `current` switched.
-    pub(super) fn switch(&mut self, target_is_running: bool, now_ms: u64) {
+    pub(super) fn switch(&mut self, target_is_running: bool) {
         let Some(attempt) = &mut self.attempt else { return };
         attempt.starts = attempt.starts.saturating_add(1);
         if attempt.cause.is_rollback() {
@@ -182,7 +182,7 @@ impl Subscription {
             attempt.needs_neighbour |= self.has_neighbour;
         }
         self.monitor = None;
-        if target_is_running || !self.begin_step(ReleaseStep::BeforeStop, now_ms) {
+        if target_is_running || !self.begin_step(ReleaseStep::BeforeStop) {
             self.switch_link(target_is_running);
         }
     }
@@ -226,7 +226,7 @@ impl Subscription {
 
     /// Starts the release that `current` points at, after the steps that come first.
     pub(super) fn start(&mut self, now_ms: u64) {
-        if !self.begin_step(ReleaseStep::OnRollback, now_ms) && !self.begin_step(ReleaseStep::BeforeStart, now_ms) {
+        if !self.begin_step(ReleaseStep::OnRollback) && !self.begin_step(ReleaseStep::BeforeStart) {
             self.activate(now_ms);
         }
     }
@@ -385,26 +385,21 @@ impl Subscription {
         }
     }
 
-    /// Requests the checks that are due, retries a postponed step, and ends a step that has timed out.
+    /// Requests the checks that are due, retries a postponed step, and ends a start that has timed out.
     pub(crate) fn tick(&mut self, now_ms: u64) {
         self.poll_monitor(now_ms);
         let Some(attempt) = &self.attempt else { return };
         let start_timeout_ms = self.settings.activation.as_ref().map_or(0, |activation| activation.timeout_ms);
-        // A step may have to stop the service first.
-        let step_timeout_ms = self.settings.steps.as_ref().map_or(0, |steps| steps.timeout_ms + start_timeout_ms);
-        let is_overdue = |since_ms, timeout_ms: u64| now_ms.saturating_sub(since_ms) >= timeout_ms + WATCHDOG_MS;
+        let is_overdue = |since_ms| now_ms.saturating_sub(since_ms) >= start_timeout_ms + WATCHDOG_MS;
         match attempt.state {
             AttemptState::Probation { .. } => self.poll_probation(now_ms),
-            AttemptState::Starting { since_ms } if is_overdue(since_ms, start_timeout_ms) => {
+            AttemptState::Starting { since_ms } if is_overdue(since_ms) => {
                 self.start_failed(
                     StepFailure { reason: "its start did not end".to_owned(), ..StepFailure::timed_out() },
                     now_ms,
                 );
             }
-            AttemptState::Stepping { step, since_ms } if is_overdue(since_ms, step_timeout_ms) => {
-                self.release_step_ended(&attempt.transaction.clone(), step, Err(StepFailure::timed_out()), now_ms);
-            }
-            AttemptState::Backoff if !self.is_in_backoff(&attempt.to.artifact, now_ms) => self.switch(false, now_ms),
+            AttemptState::Backoff if !self.is_in_backoff(&attempt.to.artifact, now_ms) => self.switch(false),
             _ => {}
         }
     }
