@@ -3,20 +3,25 @@
 //! skopeo or Docker do the downloads, because they know the logins, mirrors and proxies of this machine.
 
 use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::io::{self, BufReader, Read as _, Seek as _};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
+use std::time::Duration;
 
 use serde_json::Value;
 use updraft_archive::compose::{HashTee, MAX_JSON_BYTES, layer_digests, parse_digest};
 use updraft_platform::bounded;
 use updraft_platform::file;
+use updraft_platform::subprocess::{Subprocess, SubprocessError};
 use updraft_protocol::digest::{Digest, Hasher};
 use updraft_protocol::names::normalise_platform;
 
 use super::compose::BundleError;
 use super::foreign::{self, TarCompression};
 
+/// Timeout of the download or export of one image. Bounds the wait for a registry or an engine that hangs.
+const COPY_TIMEOUT: Duration = Duration::from_secs(6 * 3_600);
 /// Maximum number of manifests that are read in one layout. Bounds the work for indexes that name each other.
 const MAX_MANIFESTS: usize = 1_024;
 /// Free bytes that must remain after a layer is decompressed. Bounds a decompression bomb.
@@ -49,14 +54,17 @@ pub(super) struct ImageRequest<'a> {
 }
 
 /// Runs a program to its end, and returns its standard output.
-pub(super) fn run(command: &mut Command) -> Result<Vec<u8>, BundleError> {
-    let program = command.get_program().to_string_lossy().into_owned();
-    match command.output() {
-        Ok(output) if output.status.success() => Ok(output.stdout),
-        Ok(output) => Err(BundleError::Tool { program, detail: String::from_utf8_lossy(&output.stderr).trim().into() }),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Err(BundleError::MissingTool(program)),
-        Err(error) => Err(BundleError::Tool { program, detail: error.to_string() }),
-    }
+pub(super) fn run(program: &str, arguments: &[&dyn AsRef<OsStr>], timeout: Duration) -> Result<Vec<u8>, BundleError> {
+    let mut command = Command::new(program);
+    command.args(arguments);
+    let program = program.to_owned();
+    Subprocess::new(command, timeout).run().map_err(|error| match error {
+        SubprocessError::NotStarted(error) if error.kind() == io::ErrorKind::NotFound => {
+            BundleError::MissingTool(program)
+        }
+        SubprocessError::Failed { stderr, .. } => BundleError::Tool { program, detail: stderr },
+        error => BundleError::Tool { program, detail: format!("it {error}") },
+    })
 }
 
 impl ImageRequest<'_> {
@@ -82,7 +90,7 @@ impl ImageRequest<'_> {
     fn locate(&self, scratch: &Path) -> Result<(PathBuf, Option<&str>), BundleError> {
         let source = self.source;
         let copy = scratch.join("copy");
-        let save = |name: &str| run(Command::new("docker").args(["save", "--output"]).arg(&copy).args(["--", name]));
+        let save = |name: &str| run("docker", &[&"save", &"--output", &copy, &"--", &name], COPY_TIMEOUT);
         if let Some(base) = self.base {
             if let Some(rest) = LOCAL_TRANSPORTS.iter().find_map(|prefix| source.strip_prefix(prefix)) {
                 let (path, name) = rest.split_once(':').map_or((rest, None), |(path, name)| (path, Some(name)));
@@ -100,17 +108,12 @@ impl ImageRequest<'_> {
         let arch = [("x86_64", "amd64"), ("aarch64", "arm64")].iter().find(|(ours, _)| *ours == self.arch);
         let arch = arch.map_or(self.arch, |(_, theirs)| theirs);
         // The transport `dir` keeps the configuration as it is. A conversion would drop the health check.
-        let mut skopeo = Command::new("skopeo");
-        skopeo.args(["--override-os=linux", &format!("--override-arch={arch}"), "copy", "--quiet"]);
-        match run(skopeo.arg(format!("docker://{name}")).arg(format!("dir:{}", copy.display())).stdin(Stdio::null())) {
+        let override_arch = format!("--override-arch={arch}");
+        let from = format!("docker://{name}");
+        let to = format!("dir:{}", copy.display());
+        match run("skopeo", &[&"--override-os=linux", &override_arch, &"copy", &"--quiet", &from, &to], COPY_TIMEOUT) {
             Err(BundleError::MissingTool(_)) => {
-                run(Command::new("docker").args([
-                    "pull",
-                    "--quiet",
-                    &format!("--platform=linux/{arch}"),
-                    "--",
-                    &name,
-                ]))?;
+                run("docker", &[&"pull", &"--quiet", &format!("--platform=linux/{arch}"), &"--", &name], COPY_TIMEOUT)?;
                 save(&name)?
             }
             copied => copied?,
