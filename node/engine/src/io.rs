@@ -31,7 +31,7 @@ mod zone;
 
 pub use self::activation::{
     Activation, ActivationSettings, DEFAULT_MAX_ATTEMPTS, HealthPolicy, HealthProbe, PreInstallHook, ReleaseStep,
-    StartMethod, StepSettings,
+    ServiceCapabilities, StartMethod, StepSettings,
 };
 pub use self::command::{OperatorCommand, RollbackOptions};
 pub use self::device::{DeviceInput, DeviceKey, DeviceRecord, DeviceReport};

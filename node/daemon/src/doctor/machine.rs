@@ -4,7 +4,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use updraft_api::views::{GateVerdict, GateView, Reachability};
-use updraft_engine::io::StartMethod;
 use updraft_installer::{InstallDir, is_system_command};
 use updraft_platform::{access, file, firewall, service};
 use updraft_protocol::names::Channel;
@@ -44,8 +43,7 @@ pub(super) fn check_units(facts: &NodeFacts<'_>, found: &mut FindingList) {
     let subscriptions =
         facts.configuration().map(|effective| effective.config.startup.subscriptions).unwrap_or_default();
     for settings in subscriptions.iter().map(|subscription| &subscription.settings) {
-        let started = if let Some(StartMethod::Units(units)) = settings.starter() { units.as_slice() } else { &[] };
-        for unit in started.iter().chain(settings.steps.iter().flat_map(|steps| &steps.unit)) {
+        for unit in settings.units() {
             match service::check_unit(unit) {
                 Ok(()) => found.ok(format!("{unit} is there")),
                 Err(reason) => found.problem(

@@ -17,7 +17,7 @@ use super::steps::ProbationStart;
 use super::{Holds, ProgramState, Subscription, SubscriptionSpec, release_dir};
 use crate::io::{
     ActivationSettings, DiskState, InstallDirection, InstallState, InstalledRelease, JournalEntry, ProgramFault,
-    StartMethod,
+   
 };
 use crate::metadata::catalog::CatalogView;
 
@@ -132,11 +132,10 @@ impl Subscription {
             self.note_switched();
         }
         self.unproven = if cause == InstallCause::Adoption { Some(to) } else { None };
-        let is_unit = matches!(self.settings.starter(), Some(StartMethod::Units(_)));
-        // systemd keeps a unit running by itself.
+        let is_supervised = self.settings.capabilities().supervises;
         let has_survived = entry.state == InstallState::Probation
             && disk.program != Some(ProgramFault::Ended)
-            && (is_unit || entry.is_clean_stop || cause == InstallCause::Adoption);
+            && (is_supervised || entry.is_clean_stop || cause == InstallCause::Adoption);
         if cause.is_rollback() {
             self.switch(is_running);
         } else if has_switched && disk.current.is_none() && !failure.is_empty() {

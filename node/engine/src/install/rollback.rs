@@ -9,7 +9,7 @@ use super::Subscription;
 use super::attempt::{AttemptState, InstallAttempt};
 use super::backoff::QuarantineEntry;
 use super::plan::InstallCause;
-use crate::io::{AttemptOutcome, EventKind, FailureCause, InstallState, InstalledRelease, StartMethod, StepFailure};
+use crate::io::{AttemptOutcome, EventKind, FailureCause, InstallState, InstalledRelease, StepFailure};
 
 /// Separates the id of an attempt from the suffix of its rollback.
 const SEPARATOR: &str = "-back-";
@@ -73,7 +73,7 @@ impl Subscription {
                 AttemptOutcome::new(EventKind::Alarm, left.version, text)
             }
         };
-        let is_itself = self.settings.starter() == Some(&StartMethod::Node) && !self.is_past_return();
+        let is_itself = self.settings.capabilities().replaces_node && !self.is_past_return();
         self.unproven.take_if(|_| is_itself && self.settings.package_version.is_some());
         self.end(outcome);
         // Before the first release of Updraft itself there was the program of the package.

@@ -13,7 +13,7 @@ use super::probation::{Probation, ProbationStatus};
 use super::{ProgramState, Subscription, rollback};
 use crate::io::{
     CheckResult, EventKind, FailureCause, HookContext, InstallEffect, InstallResponse, InstalledRelease, PatchStep,
-    ReleaseStep, StartMethod, StepFailure,
+    ReleaseStep, StepFailure,
 };
 use crate::metadata::catalog::CatalogView;
 
@@ -178,7 +178,7 @@ impl Subscription {
         attempt.starts = attempt.starts.saturating_add(1);
         if attempt.cause.is_rollback() {
             attempt.transaction = rollback::transaction(&attempt.transaction, attempt.starts);
-        } else if self.settings.starter() == Some(&StartMethod::Node) {
+        } else if self.settings.capabilities().replaces_node {
             attempt.needs_neighbour |= self.has_neighbour;
         }
         self.monitor = None;
@@ -332,7 +332,7 @@ impl Subscription {
                     ProbationStart::Found(left_ms) => (false, left_ms),
                 };
                 let probation = Box::new(Probation::new(health, left_ms, is_own, now_ms));
-                let may_start = !is_own && matches!(self.settings.starter(), Some(StartMethod::Command(_)));
+                let may_start = !is_own && self.settings.capabilities().detaches_program;
                 self.enter(AttemptState::Probation { probation, may_start });
                 self.poll_probation(now_ms);
             }
@@ -365,7 +365,7 @@ impl Subscription {
 
     fn poll_probation(&mut self, now_ms: u64) {
         let (Some(context), is_first) = (self.hook_context(), self.is_first_start()) else { return };
-        let has_supervisor = matches!(self.settings.starter(), Some(StartMethod::Units(_)));
+        let has_supervisor = self.settings.capabilities().supervises;
         let Some(InstallAttempt { state: AttemptState::Probation { probation, .. }, transaction, .. }) =
             &mut self.attempt
         else {

@@ -6,9 +6,9 @@
 
 use std::path::Path;
 
-use updraft_engine::io::{ActivationSettings, DiskState, HealthProbe, ProgramFault, StartMethod};
+use updraft_engine::io::{ActivationSettings, DiskState, HealthProbe, ProgramFault};
 use updraft_installer::launch_record::{LaunchRecord, RECORD_NAME};
-use updraft_installer::{InstallDir, left_running};
+use updraft_installer::{InstallDir, Service, left_running};
 use updraft_platform::machine;
 use updraft_store::state::StateDb;
 use updraft_store::state::keys::{LEFT_RUNNING, REBOOTS};
@@ -21,9 +21,12 @@ pub(crate) fn read(state: &StateDb, root: &Path, settings: &ActivationSettings) 
     let failure = LaunchRecord::read(&root.join(RECORD_NAME)).failure;
     DiskState {
         trees: directory.release_names().into_iter().flatten().collect(),
-        started_this_node: activation.is_some_and(|activation| match activation.starter {
-            StartMethod::Reboot(_) => has_rebooted(state, root, current.as_deref()),
-            _ => updraft_installer::started_this_process(root, activation),
+        started_this_node: activation.is_some_and(|activation| {
+            if activation.capabilities().reboots {
+                has_rebooted(state, root, current.as_deref())
+            } else {
+                Service::new(root, activation).started_this_process()
+            }
         }),
         launch_failure: failure.map(|failure| (failure.release, failure.reason)),
         program: current.as_deref().and_then(|current| program_fault(state, root, current, settings)),
@@ -33,8 +36,9 @@ pub(crate) fn read(state: &StateDb, root: &Path, settings: &ActivationSettings) 
 
 fn program_fault(state: &StateDb, root: &Path, current: &str, settings: &ActivationSettings) -> Option<ProgramFault> {
     let leaves_program = settings.activation.as_ref().is_some_and(|activation| {
-        let remembered = || state.fact(&LEFT_RUNNING.key(root)).ok().flatten().map(StartMethod::Command);
-        matches!(activation.starter, StartMethod::Command(_)) && remembered().as_ref() == Some(&activation.starter)
+        let remembered = || state.fact(&LEFT_RUNNING.key(root)).ok().flatten();
+        activation.capabilities().detaches_program
+            && remembered().is_some_and(|command| activation.command() == Some(&command))
     });
     let is_checked = settings.health.as_ref().is_some_and(|health| health.check != HealthProbe::Node);
     let running = (leaves_program || is_checked).then(|| left_running(root))?;
