@@ -75,8 +75,7 @@ impl TryFrom<Map<String, Value>> for AssignedTemplate {
             ));
         }
         let assigned = Self { directory, keys };
-        let example = "app".parse::<Product>().map_err(|error| error.to_string())?;
-        assigned.subscription(&example, &Channel::stable())?;
+        assigned.example()?;
         Ok(assigned)
     }
 }
@@ -102,6 +101,11 @@ impl AssignedTemplate {
     /// The install directory, with the placeholder for the product.
     pub fn directory(&self) -> PathBuf {
         PathBuf::from(&self.directory)
+    }
+
+    /// Instantiates the template for an arbitrary product, to check it.
+    pub(super) fn example(&self) -> Result<SubscriptionConfig, String> {
+        self.subscription(&"app".parse().expect("a valid name"), &Channel::stable())
     }
 
     /// Instantiates the template for one product.

@@ -269,7 +269,12 @@ fn merge(data_dir: PathBuf, file: ConfigLayer, flags: ConfigLayer) -> Result<Eff
     let is_set =
         |key: &str| values.iter().any(|setting| setting.key == key && setting.source != SettingSource::Default);
     warnings.extend(check::no_effect_warnings(&config, &is_set));
-    warnings.extend(config.startup.subscriptions.iter().filter_map(activation_warning));
+    for subscription in &config.startup.subscriptions {
+        warnings.extend(activation::warnings(subscription.product.as_str(), &subscription.settings));
+    }
+    if let Some(Ok(example)) = config.startup.assigned.as_ref().map(AssignedTemplate::example) {
+        warnings.extend(activation::warnings("[assigned]", &example.settings));
+    }
     warnings.extend(serve_warning(&config.startup));
     Ok(EffectiveConfig { config, file: None, values, live_keys, warnings })
 }
@@ -380,18 +385,6 @@ fn override_warnings(file: &ConfigLayer, flags: &ConfigLayer) -> Vec<String> {
             )
         })
         .collect()
-}
-
-/// Returns a warning if a subscription has a health check, but no `restart` or `activate` that starts the new release.
-fn activation_warning(subscription: &SubscriptionConfig) -> Option<String> {
-    let settings = &subscription.settings;
-    (settings.health.is_some() && settings.activation.is_none()).then(|| {
-        format!(
-            "{} has a health check, but neither `restart` nor `activate`: no update starts the new release, so the \
-             old process may answer the check",
-            subscription.product
-        )
-    })
 }
 
 /// Returns a warning if a subscription sets `serve` while the HTTP server is off.
