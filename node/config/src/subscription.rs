@@ -97,7 +97,17 @@ impl TryFrom<SubscriptionTable> for SubscriptionConfig {
     type Error = String;
 
     fn try_from(table: SubscriptionTable) -> Result<Self, String> {
-        let keys = ActivationKeys {restart: table.restart,reboot: table.reboot,steps: table.steps,activate: table.activate,activate_timeout: table.activate_timeout,health: table.health,ask: table.ask,max_attempts: table.max_attempts,allow_setuid: table.allow_setuid,};
+        let keys = ActivationKeys {
+            restart: table.restart,
+            reboot: table.reboot,
+            steps: table.steps,
+            activate: table.activate,
+            activate_timeout: table.activate_timeout,
+            health: table.health,
+            ask: table.ask,
+            max_attempts: table.max_attempts,
+            allow_setuid: table.allow_setuid,
+        };
         let settings = activation::from_table(&table.product, &keys)?;
         if table.directory.is_none() && (settings != ActivationSettings::default() || !table.shared.is_empty()) {
             return Err(format!(

@@ -233,7 +233,8 @@ fn only_a_mirror_has_builds_for_other_platforms() {
 
 #[test]
 fn a_migration_without_a_stop_is_a_warning_in_every_table() {
-    for table in ["[[subscriptions]]\nproduct = 'a'\ndirectory = '/opt/a'", "[assigned]\ndirectory = '/opt/{product}'"] {
+    for table in ["[[subscriptions]]\nproduct = 'a'\ndirectory = '/opt/a'", "[assigned]\ndirectory = '/opt/{product}'"]
+    {
         for (step, count) in [("before-stop", 0), ("before-start", 1)] {
             let text = format!("{table}\nreboot = true\nsteps = {{ {step} = ['a'] }}");
             assert_eq!(with_file(&text, ConfigLayer::default()).expect("valid").warnings.len(), count, "{text}");

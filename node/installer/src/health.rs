@@ -55,7 +55,10 @@ pub async fn check_health(
         outcome.result = outcome.result.map_err(|reason| format!("the step health failed: {reason}"));
     }
     let CommandOutcome { result, mut output, .. } = outcome;
-    if result.is_err() && request.wants_log && let Some(service) = &service {
+    if result.is_err()
+        && request.wants_log
+        && let Some(service) = &service
+    {
         output = service.with_logs(output, &health, started).await;
     }
     CheckResult { failure: result.err(), has_crashed: crash.is_some(), restarts: health.restarts, output }

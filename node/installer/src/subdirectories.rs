@@ -29,7 +29,10 @@ pub(super) fn directories(directory: &Path) -> Result<Vec<String>, InstallError>
 }
 
 /// The names of the entries of one file type in `directory`; none if it is missing.
-pub(super) fn entries_of_type(directory: &Path, is_kind: fn(&fs::FileType) -> bool) -> Result<Vec<String>, InstallError> {
+pub(super) fn entries_of_type(
+    directory: &Path,
+    is_kind: fn(&fs::FileType) -> bool,
+) -> Result<Vec<String>, InstallError> {
     let entries = match fs::read_dir(directory) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),

@@ -146,7 +146,7 @@ impl Subscription {
                 self.begin_install(*cause, release, transaction, patch);
                 self.switch_when_cleared(waits_for.as_ref(), now);
             }
-            Some((cause, PlanAction::RollBack(to))) => self.leave_current(*cause, to.clone(), now.mono_ms),
+            Some((cause, PlanAction::RollBack(to))) => self.leave_current(*cause, to.clone()),
             Some((_, PlanAction::Start)) => self.restart_program(transaction(), now.mono_ms),
             Some((_, PlanAction::Stop)) => {
                 self.abandon();

@@ -17,7 +17,6 @@ use super::steps::ProbationStart;
 use super::{Holds, ProgramState, Subscription, SubscriptionSpec, release_dir};
 use crate::io::{
     ActivationSettings, DiskState, InstallDirection, InstallState, InstalledRelease, JournalEntry, ProgramFault,
-   
 };
 use crate::metadata::catalog::CatalogView;
 
@@ -176,7 +175,7 @@ impl Subscription {
             if to.version < left.version || self.installed.as_ref() == Some(&to) || !failure.is_empty() {
                 let rollback = InstallAttempt::new(transaction, InstallCause::FailureRollback, Some(left), to);
                 let reason = format!("`current` was rolled back from outside the node{failure}");
-                return self.roll_back(rollback, &reason, disk.started_this_node, now_ms);
+                return self.roll_back(rollback, &reason, disk.started_this_node);
             }
         }
         let tried = self.journal.as_ref().filter(|entry| !entry.state.is_uninterruptible());

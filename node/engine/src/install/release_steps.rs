@@ -63,8 +63,7 @@ impl Subscription {
         result: Result<(), StepFailure>,
         now_ms: u64,
     ) {
-        if !matches!(self.state_of(transaction), Some(AttemptState::Stepping { step: awaited }) if *awaited == step)
-        {
+        if !matches!(self.state_of(transaction), Some(AttemptState::Stepping { step: awaited }) if *awaited == step) {
             return;
         }
         let Some(attempt) = &self.attempt else { return };

@@ -30,7 +30,7 @@ impl Subscription {
     }
 
     /// Leaves the release of the current attempt for `target`, or ends the attempt if there is none.
-    pub(super) fn leave_current(&mut self, cause: InstallCause, target: Option<InstalledRelease>, now_ms: u64) {
+    pub(super) fn leave_current(&mut self, cause: InstallCause, target: Option<InstalledRelease>) {
         let Some(InstallAttempt { transaction, to: left, state, failure_output, .. }) = self.attempt.clone() else {
             return;
         };
@@ -40,7 +40,7 @@ impl Subscription {
             let target_is_running = cause == InstallCause::UntriedRollback && self.settings.steps.is_none();
             let rollback =
                 InstallAttempt { failure_output, ..InstallAttempt::new(transaction, cause, Some(left), target) };
-            return self.roll_back(rollback, &reason, target_is_running, now_ms);
+            return self.roll_back(rollback, &reason, target_is_running);
         }
         let version = &left.version;
         let product = self.spec.product.clone();
@@ -96,7 +96,7 @@ impl Subscription {
     }
 
     /// Begins a rollback. Only a failure quarantines the release that is left: an operator uses a hold.
-    pub(super) fn roll_back(&mut self, rollback: InstallAttempt, reason: &str, target_is_running: bool, now_ms: u64) {
+    pub(super) fn roll_back(&mut self, rollback: InstallAttempt, reason: &str, target_is_running: bool) {
         let failed = if rollback.cause == InstallCause::FailureRollback { rollback.from.clone() } else { None };
         let target = rollback.to.version.clone();
         self.attempt = Some(InstallAttempt { reason: Some(reason.to_owned()), ..rollback });

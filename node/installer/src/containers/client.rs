@@ -110,7 +110,8 @@ impl EngineClient {
         if ids.is_empty() {
             return Ok(Vec::new());
         }
-        serde_json::from_str(&self.query(command, &ids)?).map_err(|error| failure(command, format!("printed an invalid response: {error}")))
+        serde_json::from_str(&self.query(command, &ids)?)
+            .map_err(|error| failure(command, format!("printed an invalid response: {error}")))
     }
 
     /// Copies a container's last lines to the service's log, where the node finds them.

@@ -71,7 +71,10 @@ impl CommandRunner {
             if is_first && result.is_ok() {
                 accept_changes(dir).await;
             }
-            if result.is_ok() && capabilities.detaches_program && let Some(command) = activation.command().cloned() {
+            if result.is_ok()
+                && capabilities.detaches_program
+                && let Some(command) = activation.command().cloned()
+            {
                 blocking(move || disk_state::remember_program(&storage.state, &root, &command)).await;
             }
             InstallResponse::Activated { transaction, result, output }
