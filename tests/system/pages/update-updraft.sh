@@ -12,6 +12,7 @@ page:update-updraft() {
     until_on peer '! test -e /opt/updraft/current && ! test -e /opt/updraft/releases && updraft status'
     on peer 'systemctl show --property NRestarts updraft-peer | grep -x NRestarts=0' || fail "the unit went down"
     on seed "mkdir target ~/Downloads && cp -r updraft-$next target/ && cp -r updraft-$next ~/Downloads/"
-    means['0.2.0']=$next
+    # shellcheck disable=SC2079 # the array is associative
+    means[0.2.0]=$next
     run seed
 }
