@@ -1,10 +1,7 @@
 //! Errors of the local API: an error code, a message, and an HTTP status.
 
-use axum::http::{StatusCode, header};
-use axum::response::{IntoResponse, Response};
+use axum::http::StatusCode;
 use serde::{Deserialize, Serialize};
-
-use super::messages::ResponseLine;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
@@ -72,12 +69,5 @@ impl From<ErrorBody> for ApiRejection {
             | ErrorCode::RolledBack => StatusCode::CONFLICT,
         };
         Self { status, error }
-    }
-}
-
-impl IntoResponse for ApiRejection {
-    fn into_response(self) -> Response {
-        let body = ResponseLine::<()>::Error(self.error).encode();
-        (self.status, [(header::CONTENT_TYPE, "application/json")], body).into_response()
     }
 }

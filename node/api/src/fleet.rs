@@ -12,7 +12,6 @@ use updraft_config::NodeRole;
 pub use updraft_engine::fleet::machine_status::MachineState;
 pub use updraft_engine::fleet::machine_status::MachineStatus;
 pub use updraft_engine::install::plan::{GateName, OpenedBy};
-use updraft_protocol::members::TicketClaims;
 use updraft_protocol::names::{Channel, Platform, Product};
 use updraft_protocol::node_status::{Label, Labels};
 use updraft_protocol::outcome::{HealthFault, InstallReport, InstallResult};
@@ -82,21 +81,6 @@ pub struct FleetRequest {
     #[arg(long, value_name = "GATE", value_parser = parse_variant::<GateName>)]
     #[serde(default)]
     pub gate: Option<GateName>,
-    /// The ticket of a remote operator, who sees only its products and channels.
-    #[arg(skip)]
-    #[serde(skip)]
-    pub scope: Option<Box<TicketClaims>>,
-}
-
-impl FleetRequest {
-    pub fn may_see(&self, product: &Product, channel: &Channel) -> bool {
-        self.scope.as_ref().is_none_or(|claims| claims.covers_channel(product, channel))
-    }
-
-    /// Whether the requester may not see all products.
-    pub fn is_scoped(&self) -> bool {
-        self.scope.as_ref().is_some_and(|claims| !claims.products.is_empty())
-    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum, Serialize, Deserialize)]

@@ -16,9 +16,12 @@ pub mod fleet;
 pub mod gc;
 pub mod members;
 pub mod messages;
+pub mod operations;
+pub mod permission;
 pub mod publish_request;
 pub mod register;
 pub mod reply;
+pub mod requests;
 pub mod results;
 pub mod routes;
 pub mod server;
@@ -32,7 +35,7 @@ mod tests;
 
 use std::fs::File;
 
-use messages::ApiRequest;
+use operations::ApiRequest;
 use reply::ReplySender;
 use updraft_engine::io::Actor;
 use updraft_protocol::key::SharedSigner;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use serde::Serialize;
 use updraft_api::client::{ApiClient, ClientError};
 use updraft_api::conditions::{Condition, ConditionKind, Severity};
-use updraft_api::messages::ApiRequest;
+use updraft_api::requests::StatusRequest;
 use updraft_api::views::{Schema, StatusView};
 use updraft_config::{ConfigError, ConfigLayer, EffectiveConfig, NodeRole};
 use updraft_engine::metadata::catalog::CatalogView;
@@ -213,8 +213,7 @@ fn run_checks(data_dir: &Path, liveness: NodeLiveness) -> DoctorView {
 }
 
 fn liveness(data_dir: &Path) -> NodeLiveness {
-    let response = ApiClient::connect(data_dir)
-        .and_then(|client| client.send(&ApiRequest::Status { explain: true })?.finish::<StatusView>());
+    let response = ApiClient::connect(data_dir).and_then(|client| client.call(StatusRequest { explain: true }));
     match response {
         Ok(status) => NodeLiveness::Running(Box::new(status)),
         Err(ClientError::Unreachable { .. }) if !local::is_locked(data_dir) => NodeLiveness::Stopped,

@@ -97,6 +97,8 @@ struct Runtime {
     event_loop: EventLoop,
     /// The actor of the step that is running; empty between steps.
     actor: Arc<Actor>,
+    /// Whether the step that is running has described a change in the audit trail.
+    is_audited: bool,
     /// The number of installs and rollbacks that operators have requested.
     request_count: u64,
     remote_calls: api::remote::RemoteCalls,
@@ -438,6 +440,7 @@ impl Runtime {
         // The outcome of an install is written to the history together with the state that it changes.
         let written = matches!(event.kind, EventKind::Installed | EventKind::RolledBack | EventKind::InstallFailed);
         if event.kind.is_history() && !written {
+            self.is_audited |= !self.actor.is_empty() && !event.kind.is_alarm();
             self.disk_job(DiskJob::History { event, by: self.actor.clone(), at: now }).await;
         }
     }

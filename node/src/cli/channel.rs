@@ -6,17 +6,16 @@ use std::fmt;
 use clap::builder::BoolishValueParser;
 use clap::{Args, Subcommand};
 use semver::Version;
-use updraft_api::channels::{ChannelChangeView, ChannelRequest, ChannelsView};
+use updraft_api::channels::ChannelRequest;
 use updraft_api::fleet::parse_variant;
-use updraft_api::messages::ApiRequest;
-use updraft_daemon::runtime::startup::open::wall_clock;
+use updraft_api::requests::ChannelsRequest;
 use updraft_engine::publish::policy::{ChannelChange, ChannelSettings, SettingUpdate};
 use updraft_protocol::names::{Channel, Product, parse_version};
 use updraft_protocol::rollout::{AdvanceMode, InvalidRollingGroup, MachineSelector, RollingGroup, RolloutSchedule};
 use updraft_protocol::units::parse_duration;
 
 use self::render::{change_lines, render, render_change, stranded};
-use super::{CommandError, ExitCode, GlobalArgs, Output, api};
+use super::{CommandError, ExitCode, GlobalArgs, Output};
 
 mod render;
 pub(super) mod wait;
@@ -233,11 +232,11 @@ fn parse_percent(text: &str) -> Result<u8, &'static str> {
 }
 
 impl ChannelArgs {
-    fn request(&self, change: ChannelChange, dry_run: bool) -> ApiRequest {
+    fn request(&self, change: ChannelChange, dry_run: bool) -> ChannelRequest {
         let product = self.target.product.clone();
         let channel = self.target.channel.clone();
         let channel = channel.unwrap_or_else(Channel::stable);
-        ApiRequest::ChangeChannel(Box::new(ChannelRequest { product, channel, change, dry_run }))
+        ChannelRequest { product, channel, change, dry_run }
     }
 
     /// Submits the change to the seed and prints the result.
@@ -248,7 +247,7 @@ impl ChannelArgs {
         output: &mut Output,
     ) -> Result<ExitCode, CommandError> {
         let request = self.request(change, self.dry_run);
-        let response = api::call_seed_or_start::<ChannelChangeView>(global, request, output)?;
+        let response = global.client()?.call_with(request, Vec::new(), output)?;
         output.print(&response.view, render_change)?;
         output.warn_all(&stranded(&response.view));
         output.warn_all(&response.view.warnings);
@@ -268,7 +267,7 @@ impl ChannelArgs {
     ) -> Result<ExitCode, CommandError> {
         if output.can_prompt() && !yes && !self.dry_run {
             let request = self.request(change.clone(), true);
-            let preview: ChannelChangeView = api::call_seed_or_start(global, request, output)?.view;
+            let preview = global.client()?.call(request, output)?;
             if preview.needs_confirmation {
                 output.note_lines(change_lines(&preview).trim_end());
                 output.warn_all(&stranded(&preview));
@@ -290,7 +289,7 @@ pub(crate) fn run(command: ChannelCommand, global: &GlobalArgs, output: &mut Out
     let (common, change) = match command {
         ChannelCommand::Show { target } => return show(target, global, output),
         ChannelCommand::Wait(args) => {
-            return wait::follow(&args, &mut wait::seed_api(global), output);
+            return wait::follow(&args, &global.client()?, output);
         }
         ChannelCommand::Set(args) => {
             let settings = ChannelSettings {
@@ -340,8 +339,8 @@ pub(crate) fn unassign(args: UnassignArgs, global: &GlobalArgs, output: &mut Out
 
 fn show(target: Option<ChannelSpec>, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let (product, channel) = target.map_or((None, None), |target| (Some(target.product), target.channel));
-    let request = ApiRequest::Channels { product, channel };
-    let view: ChannelsView = api::call_seed_or_start(global, request, output)?.view;
+    let request = ChannelsRequest { product, channel };
+    let view = global.client()?.call(request, output)?;
     output.print(&view, render)?;
     if view.channels.is_empty() {
         output.note("there are no channels yet; publishing a release makes one");

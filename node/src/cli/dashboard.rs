@@ -13,7 +13,7 @@ use serde::Serialize;
 use tokio::net::TcpListener;
 use tokio::sync::{Mutex, watch};
 use tokio_util::sync::CancellationToken;
-use updraft_api::messages::ApiRequest;
+use updraft_api::requests::StatusRequest;
 use updraft_api::views::Schema;
 use updraft_platform::tasks::spawn;
 
@@ -63,8 +63,7 @@ pub(super) struct DashboardServer {
 
 /// Serves the dashboard until Ctrl-C.
 pub(crate) fn run(args: &DashboardArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
-    let data_dir = global.data_dir()?;
-    let state = server::DashboardState { seed: global.seed.clone(), ..new_state(data_dir, &args.allow)? };
+    let state = new_state(global.client()?, &args.allow)?;
     if let Some(proxy) = &args.proxy {
         if global.seed.is_some() {
             return Err(CommandError::usage("the seed would not learn the proxy's user over --join")
@@ -73,20 +72,22 @@ pub(crate) fn run(args: &DashboardArgs, global: &GlobalArgs, output: &mut Output
         // A service may start before its node.
         return block_on(async {
             let mut signals = listen_for_stop()?;
-            let mut listener = proxy.listen()?;
+            let listener = proxy.listen()?;
             let dashboard = server::DashboardState { proxy: Some(proxy.clone()), ..state };
             let view = DashboardUrlView { schema: Schema, url: proxy.public_url.to_string() };
             output.print(&view, |view, _| format!("{}\n", view.url))?;
-            tokio::select! {
-                () = signals.recv() => {}
-                () = proxy::serve(&mut listener, server::routes(Arc::new(dashboard))) => {}
-            }
-            listener.close();
+            let stop = CancellationToken::new();
+            let serving = updraft_gateway::accept(listener, server::routes(Arc::new(dashboard)), stop.clone());
+            let stopping = async {
+                signals.recv().await;
+                stop.cancel();
+            };
+            tokio::join!(serving, stopping);
             Ok(ExitCode::Ok)
         });
     }
     // Fail early if no node is running: the page would be empty.
-    api::call_seed::<serde_json::Value>(global, &ApiRequest::Status { explain: false }, output)?;
+    state.client.poll(StatusRequest { explain: false })?;
     block_on(async {
         let mut signals = listen_for_stop()?;
         let mut dashboard = DashboardServer::serve(state, args.port).await?;
@@ -96,17 +97,17 @@ pub(crate) fn run(args: &DashboardArgs, global: &GlobalArgs, output: &mut Output
     })
 }
 
-fn new_state(data_dir: PathBuf, allow: &[DashboardAction]) -> Result<server::DashboardState, CommandError> {
+fn new_state(client: api::Client, allow: &[DashboardAction]) -> Result<server::DashboardState, CommandError> {
     let auth = auth::DashboardAuth::new()
         .map_err(|error| CommandError::error(format!("the system has no random numbers: {error}")))?;
     let may_change = allow.contains(&DashboardAction::Rollout);
-    Ok(server::DashboardState { auth, proxy: None, seed: None, data_dir, may_change, cache: Mutex::default() })
+    Ok(server::DashboardState { auth, proxy: None, client, may_change, cache: Mutex::default() })
 }
 
 impl DashboardServer {
     /// Starts serving the dashboard of the node in `data_dir`.
     pub(super) async fn start(data_dir: PathBuf, port: u16, allow: &[DashboardAction]) -> Result<Self, CommandError> {
-        Self::serve(new_state(data_dir, allow)?, port).await
+        Self::serve(new_state(api::Client::Local(data_dir), allow)?, port).await
     }
 
     async fn serve(dashboard: server::DashboardState, port: u16) -> Result<Self, CommandError> {

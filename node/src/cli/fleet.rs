@@ -7,13 +7,12 @@ use clap::Args;
 use updraft_api::fleet::{
     FleetNode, FleetProduct, FleetRequest, FleetView, GateName, MachineState, MachineStatus, OpenedBy,
 };
-use updraft_api::messages::ApiRequest;
 use updraft_config::NodeRole;
 use updraft_protocol::node_status::Label;
 
 use super::output::{Painter, Style, printable};
 use super::table::{Cell, Table};
-use super::{CommandError, ExitCode, GlobalArgs, Output, api};
+use super::{CommandError, ExitCode, GlobalArgs, Output};
 
 mod machine;
 
@@ -36,7 +35,7 @@ pub(crate) fn run(args: &FleetArgs, global: &GlobalArgs, output: &mut Output) ->
     if let Some(command) = &args.command {
         return machine::run(command, global, output);
     }
-    let view = all_pages(&args.request, |page| api::call_seed(global, &ApiRequest::Fleet(page), output))?;
+    let view = all_pages(&args.request, |page| global.client()?.call(page, output))?;
     output.print(&view, |view, painter| render(view, args.request.outdated, painter))?;
     if view.role == NodeRole::Peer {
         output.note("this node is a peer and knows only itself; the seed knows the fleet");

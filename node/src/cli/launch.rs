@@ -22,7 +22,9 @@ use serde::de::IgnoredAny;
 use tokio::process::{Child, Command};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use updraft_api::client::{ApiClient, ClientError, ResponseStream};
-use updraft_api::messages::{ApiRequest, ErrorCode};
+use updraft_api::messages::ErrorCode;
+use updraft_api::operations::ApiRequest;
+use updraft_api::requests::PeersRequest;
 use updraft_config::{INSTALL_DIR_ENV, PACKAGE_VERSION_ENV};
 use updraft_engine::io::InstalledRelease;
 use updraft_installer::InstallDir;
@@ -186,7 +188,7 @@ async fn wait_for_response(data_dir: Option<PathBuf>, delay: Duration) {
 /// Whether the node's main loop responds to a cheap request. The content does not matter: the node may be of another
 /// version.
 fn is_responsive(data_dir: &Path) -> bool {
-    let response = ApiClient::connect(data_dir).and_then(|client| client.send(&ApiRequest::Peers {}));
+    let response = ApiClient::connect(data_dir).and_then(|client| client.send(&ApiRequest::Peers(PeersRequest {})));
     match response.and_then(ResponseStream::finish::<IgnoredAny>) {
         Ok(_) | Err(ClientError::InvalidResponse { .. }) => true,
         Err(ClientError::Refused(body)) => body.code == ErrorCode::Usage,

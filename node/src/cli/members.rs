@@ -2,14 +2,14 @@
 
 use clap::{Args, Subcommand};
 use updraft_api::members::{GuestsRequest, RevokeRequest, TicketChangeRequest, TicketRequest, TokenRequest};
-use updraft_api::messages::ApiRequest;
 use updraft_api::register::TicketsView;
-use updraft_api::results::{ClosedTicket, GuestsView, RevokeView, TicketView, TokenView};
+use updraft_api::requests::TicketsRequest;
+use updraft_api::results::{ClosedTicket, RevokeView};
 
 use super::output::{Painter, printable};
 use super::publisher::open_key;
 use super::table::{Cell, Table};
-use super::{CommandError, ExitCode, GlobalArgs, Output, absolute, api};
+use super::{CommandError, ExitCode, GlobalArgs, Output, absolute};
 
 /// Maximum number of revoked machines that are listed by name.
 const MAX_LISTED: usize = 10;
@@ -42,19 +42,16 @@ enum TicketCommand {
 }
 
 pub(crate) fn ticket(args: TicketArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
-    let data_dir = global.data_dir()?;
-    let mut call = |request| {
-        api::call_or_start::<TicketsView>(&data_dir, request, Vec::new(), output).map(|response| response.view)
-    };
+    let client = global.client()?;
     let view = match args.command {
         Some(TicketCommand::Set(_)) if args.request != TicketRequest::default() => {
             return Err(CommandError::usage("the new terms belong after `set NAME`"));
         }
-        Some(TicketCommand::Set(request)) => call(ApiRequest::ChangeTicket(request))?,
+        Some(TicketCommand::Set(request)) => client.call(request, output)?,
         None if args.list => {
-            let mut view = call(ApiRequest::Tickets { offset: 0 })?;
+            let mut view = client.call(TicketsRequest { offset: 0 }, output)?;
             while view.tickets.len() < view.total {
-                let page = call(ApiRequest::Tickets { offset: view.tickets.len() })?;
+                let page = client.call(TicketsRequest { offset: view.tickets.len() }, output)?;
                 view.total = page.total;
                 view.tickets.extend(page.tickets);
             }
@@ -84,8 +81,7 @@ fn render_tickets(view: &TicketsView, painter: Painter) -> String {
 
 /// Prints a ticket alone on stdout, so that it can go straight into a file or a variable.
 fn print_ticket(request: TicketRequest, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
-    let request = ApiRequest::Ticket(request);
-    let view: TicketView = api::call_or_start(&global.data_dir()?, request, Vec::new(), output)?.view;
+    let view = global.client()?.call(request, output)?;
     output.print(&view, |view, _| format!("{}\n", view.ticket))?;
     output.note(format_args!("fingerprint: {}  (the new machine prints the same)", view.fingerprint));
     if view.name.is_some() {
@@ -106,8 +102,7 @@ fn print_ticket(request: TicketRequest, global: &GlobalArgs, output: &mut Output
 
 /// Prints an access token alone on stdout, so that it can go straight into a file or a variable.
 pub(crate) fn token(request: TokenRequest, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
-    let request = ApiRequest::Token(request);
-    let view: TokenView = api::call_or_start(&global.data_dir()?, request, Vec::new(), output)?.view;
+    let view = global.client()?.call(request, output)?;
     output.print(&view, |view, _| format!("{}\n", view.token))?;
     output.note("keep it secret: whoever has it can download, and report as this device");
     output.note("programs send it as `Authorization: Bearer TOKEN`, or have /token/TOKEN before the path of the URL");
@@ -120,8 +115,7 @@ pub(crate) fn guests(
     output: &mut Output,
 ) -> Result<ExitCode, CommandError> {
     let request = if let GuestsCommand::On(request) = command { request.clone() } else { GuestsRequest::default() };
-    let request = ApiRequest::Guests(request);
-    let response = api::call_or_start::<GuestsView>(&global.data_dir()?, request, Vec::new(), output)?;
+    let response = global.client()?.call_with(request, Vec::new(), output)?;
     output.print(&response.view, |view, _| {
         let text = if view.admitted {
             "everybody can join now; `updraft ticket --guest` prints a ticket that is no secret\n"
@@ -147,7 +141,7 @@ pub(crate) fn revoke(
     let keeps_machines = request.keep_machines;
     let is_undo = request.undo;
     let is_preview = request.unconfirmed && !request.yes;
-    let view: RevokeView = api::call_or_start(&global.data_dir()?, ApiRequest::Revoke(request), files, output)?.view;
+    let view = global.client()?.call_with(request, files, output)?.view;
     if output.is_json() {
         output.json(&view)?;
     } else if is_undo {

@@ -13,8 +13,7 @@ use futures::{StreamExt as _, stream};
 use serde::Serialize;
 use updraft_api::client::{ApiClient, ClientError};
 use updraft_api::members::TicketRequest;
-use updraft_api::messages::{ApiRequest, ProgressPhase, RequestProgress};
-use updraft_api::results::TicketView;
+use updraft_api::messages::{ProgressPhase, RequestProgress};
 use updraft_api::views::Schema;
 use updraft_config::bucket::BucketAddress;
 use updraft_platform::tasks::blocking;
@@ -236,8 +235,8 @@ impl MirrorUpdater {
         {
             return Ok(None);
         }
-        let request = ApiRequest::Ticket(TicketRequest::default());
-        let view: TicketView = api::call(&self.node.0, &request, output)?;
+        let request = TicketRequest::default();
+        let view = api::Client::Local(self.node.0.clone()).call(request, output)?;
         Ok(Some(format!("{}\n", view.ticket)))
     }
 

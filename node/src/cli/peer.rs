@@ -5,8 +5,6 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use updraft_api::members::TicketRequest;
-use updraft_api::messages::ApiRequest;
-use updraft_api::results::TicketView;
 use updraft_config::text::TicketText;
 use updraft_config::web_seed::WebSeedUrl;
 use updraft_config::{ConfigLayer, NodeRole, SubscriptionConfig};
@@ -113,7 +111,7 @@ pub(crate) fn run(args: PeerArgs, global: &GlobalArgs, output: &mut Output) -> R
         let node = launch(config.clone()).await?;
         output.note(format_args!("peer {} is up", node.peer_id));
         // After a root rotation, only the node's own ticket has the current fingerprint.
-        let ticket = node.request::<TicketView>(ApiRequest::Ticket(TicketRequest::default())).await;
+        let ticket = node.call(TicketRequest::default()).await;
         if let Some(fingerprint) = ticket.map(|view| view.fingerprint).ok().or(fingerprint) {
             output.note(format_args!("  it trusts the repository with fingerprint {fingerprint}"));
         }

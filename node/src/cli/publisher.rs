@@ -9,10 +9,10 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use clap::Args;
-use serde::de::DeserializeOwned;
 use serde_json::Value;
 use updraft_api::client::{ApiClient, ClientError, decode};
-use updraft_api::messages::{ApiRequest, PublishRequest};
+use updraft_api::messages::PublishRequest;
+use updraft_api::operations::{ApiRequest, Operation};
 use updraft_config::{NodeConfig, NodeRole};
 use updraft_daemon::runtime::publishing::publish as runtime;
 use updraft_daemon::runtime::startup::inspect;
@@ -45,12 +45,13 @@ pub(super) struct SeedFlags {
 
 impl SeedFlags {
     /// Requests the node in `data_dir` to sign and publish. If none is running, starts one in this process.
-    pub(super) fn submit<R: DeserializeOwned>(
+    pub(super) fn submit<O: Operation>(
         self,
         data_dir: &Path,
-        mut request: ApiRequest,
+        operation: O,
         output: &mut Output,
-    ) -> Result<NodeResponse<R>, CommandError> {
+    ) -> Result<NodeResponse<O::Response>, CommandError> {
+        let mut request = operation.into();
         if let Some(key) = key_path(&mut request) {
             *key = absolute(key)?;
         }
@@ -68,7 +69,7 @@ impl SeedFlags {
             Ok(()) => {
                 // Packing may take longer than the node waits for a request.
                 let files = open_files(data_dir, &mut request, output)?;
-                (api::call_with(ApiClient::connect(data_dir)?, &request, files, output)?, false)
+                (api::call_socket(ApiClient::connect(data_dir)?, &request, files, output)?, false)
             }
             Err(ClientError::Unreachable { .. }) if inspect::role(data_dir) == NodeRole::Seed => {
                 let files = if has_signers { Vec::new() } else { open_files(data_dir, &mut request, output)? };

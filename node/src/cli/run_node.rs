@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
-use updraft_api::messages::{ApiRequest, ErrorCode};
-use updraft_api::results::FetchView;
+use updraft_api::messages::ErrorCode;
+use updraft_api::requests::FetchRequest;
 use updraft_config::NodeConfig;
 use updraft_daemon::runtime::failover::{FailoverError, serve_standby, stand_by};
 use updraft_daemon::runtime::{RunningNode, StartError, start};
@@ -114,8 +114,8 @@ async fn fetch(node: &RunningNode, spec: &FetchSpec, done_file: Option<&Path>) -
     loop {
         let product = spec.release.product.clone();
         let version = spec.release.version.clone();
-        let request = ApiRequest::Fetch { product, version, platform: None, output: Some(spec.output.clone()) };
-        match node.request::<FetchView>(request).await {
+        let request = FetchRequest { product, version, platform: None, output: Some(spec.output.clone()) };
+        match node.call(request).await {
             Ok(view) => {
                 if let Some(done_file) = done_file {
                     let written = atomic::write(done_file, b"complete and verified\n", 0o644);

@@ -1,8 +1,7 @@
 //! `updraft seed`: run the node that owns the repository.
 
 use clap::Args;
-use updraft_api::messages::ApiRequest;
-use updraft_api::views::StatusView;
+use updraft_api::requests::StatusRequest;
 use updraft_config::{ConfigLayer, NodeRole};
 use updraft_platform::access;
 
@@ -51,7 +50,7 @@ pub(crate) fn run(args: SeedArgs, global: &GlobalArgs, output: &mut Output) -> R
             output.note(format_args!("  http://{http}/update"));
         }
         // The ticket itself is secret, and this line goes into a log.
-        let status: StatusView = node.request(ApiRequest::Status { explain: false }).await?;
+        let status = node.call(StatusRequest { explain: false }).await?;
         output.note(format_args!("fingerprint {}; `updraft ticket` prints a ticket", status.repository.fingerprint));
         run_until_stopped(node, effective.config, signals, reload, None, output).await
     })

@@ -11,7 +11,9 @@ use serde_json::Value;
 use tempfile::TempDir;
 use updraft_api::fleet::FleetView;
 use updraft_api::members::TicketRequest;
-use updraft_api::messages::{ApiRequest, ErrorBody, PublishRequest};
+use updraft_api::messages::{ErrorBody, PublishRequest};
+use updraft_api::operations::ApiRequest;
+use updraft_api::requests::StatusRequest;
 use updraft_api::results::{PublishView, TicketView};
 use updraft_api::views::{InstallState, StatusView};
 use updraft_config::{NodeConfig, NodeRole, SubscriptionConfig};
@@ -74,7 +76,7 @@ pub async fn call<R: DeserializeOwned>(node: &RunningNode, request: ApiRequest) 
 /// # Panics
 /// If the node gives none.
 pub async fn status(node: &RunningNode) -> StatusView {
-    call(node, ApiRequest::Status { explain: true }).await.expect("a status")
+    call(node, ApiRequest::Status(StatusRequest { explain: true })).await.expect("a status")
 }
 
 /// Waits until `holds`, and panics with the node's status where it takes too long.
@@ -254,10 +256,10 @@ impl Cluster {
     /// # Panics
     /// If `version` is invalid.
     pub async fn publish_with(&self, path: &Path, version: &str, patches: bool) -> Result<PublishView, ErrorBody> {
-        let request = ApiRequest::Publish(Box::new(PublishRequest {
+        let request = ApiRequest::Publish(PublishRequest {
             no_patches: !patches,
             ..PublishRequest::new(path.to_owned(), product(), version.parse().expect("a version"), 3)
-        }));
+        });
         call(self.seed(), request).await
     }
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use serde_json::Value;
 use updraft_api::channels::ChannelRequest;
-use updraft_api::messages::ApiRequest;
+use updraft_api::operations::ApiRequest;
 use updraft_api::traffic::{LifetimeView, ReleaseTraffic, TrafficTotals};
 use updraft_daemon::runtime::startup::open::NodeStorage;
 use updraft_engine::io::NodeRecord;
@@ -53,7 +53,7 @@ pub async fn start(machines: u32) -> (Cluster, PathBuf) {
     let channel = Channel::stable();
     let change = ChannelChange::Set(settings);
     let change = ChannelRequest { product, channel, change, dry_run: false };
-    call::<Value>(cluster.seed(), ApiRequest::ChangeChannel(Box::new(change))).await.expect("the channel changes");
+    call::<Value>(cluster.seed(), ApiRequest::ChangeChannel(change)).await.expect("the channel changes");
 
     let data_dir = cluster.seed.as_ref().expect("the seed runs").data_dir.clone();
     cluster.stop_seed().await;

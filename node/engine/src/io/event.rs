@@ -180,6 +180,8 @@ pub enum EventKind {
     MemberRevoked,
     /// The admission of guests was turned on or off.
     GuestsChanged,
+    /// An operator requested a change that no other kind describes.
+    OperatorRequest,
     /// A seed refuses to admit this node.
     Refused,
 }
@@ -211,6 +213,7 @@ impl EventKind {
                 | Self::IdentityShared
                 | Self::MemberRevoked
                 | Self::GuestsChanged
+                | Self::OperatorRequest
         ) || self.is_alarm()
     }
 

@@ -251,7 +251,7 @@ fn history_is_bounded_and_read_latest_first() {
     let kinds = |rows: Vec<HistoryRow>| rows.into_iter().map(|row| row.kind).collect::<Vec<_>>();
     let all = kinds(database.history(u32::MAX, None, false).expect("read"));
     assert_eq!((all.len(), &all[..2]), (MAX_HISTORY_ROWS as usize, &["alarm".to_owned(), "installed".to_owned()][..]));
-    assert_eq!(kinds(database.history(10, Some(&product("kiosk")), false).expect("read")), ["installed"]);
+    assert_eq!(kinds(database.history(10, Some(&[product("kiosk")]), false).expect("read")), ["installed"]);
     let NodeEvent { product, version, text, .. } = happened(EventKind::Alarm, "editor");
     let row = HistoryRow { at: at(2), kind: "alarm".to_owned(), product, version, text, by: Actor::default() };
     assert_eq!(database.history(1, None, false).expect("read"), [row]);

@@ -4,7 +4,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use updraft_api::fleet::{FleetOrder, FleetRequest, FleetView, MachineState};
-use updraft_api::messages::ApiRequest;
+use updraft_api::operations::ApiRequest;
+use updraft_api::requests::ChannelsRequest;
 use updraft_engine::Engine;
 use updraft_engine::io::{Effect, Input, NodeRecord, Now, SavedState, SwarmInput};
 use updraft_engine::publish::policy::add_offer;
@@ -58,8 +59,10 @@ async fn a_seed_lists_a_large_fleet() {
     let clock = Instant::now();
     let before = processor_seconds();
     for _ in 0..15 {
-        for request in [ApiRequest::Fleet(requests[0].1.clone()), ApiRequest::Channels { product: None, channel: None }]
-        {
+        for request in [
+            ApiRequest::Fleet(requests[0].1.clone()),
+            ApiRequest::Channels(ChannelsRequest { product: None, channel: None }),
+        ] {
             call::<Value>(cluster.seed(), request).await.expect("answered");
         }
         tokio::time::sleep(Duration::from_secs(2)).await;

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use updraft_api::channels::{ChannelChangeView, ChannelRequest, ChannelRow, ChannelsView};
 use updraft_api::fleet::{FleetRequest, FleetView, MachineState};
-use updraft_api::messages::{ApiRequest, ErrorBody};
+use updraft_api::messages::ErrorBody;
+use updraft_api::operations::ApiRequest;
+use updraft_api::requests::ChannelsRequest;
 use updraft_config::{NodeConfig, SubscriptionConfig};
 use updraft_daemon::runtime::RunningNode;
 use updraft_engine::install::plan::GateName;
@@ -30,11 +32,11 @@ async fn publish(cluster: &Cluster, version: &str) {
 
 async fn change(node: &RunningNode, change: ChannelChange) -> Result<ChannelChangeView, ErrorBody> {
     let request = ChannelRequest { product: product(), channel: Channel::stable(), change, dry_run: false };
-    call(node, ApiRequest::ChangeChannel(Box::new(request))).await
+    call(node, ApiRequest::ChangeChannel(request)).await
 }
 
 async fn channel(node: &RunningNode) -> ChannelRow {
-    let asked = ApiRequest::Channels { product: Some(product()), channel: Some(Channel::stable()) };
+    let asked = ApiRequest::Channels(ChannelsRequest { product: Some(product()), channel: Some(Channel::stable()) });
     let view: ChannelsView = call(node, asked).await.expect("channels");
     view.channels.into_iter().next().expect("the channel")
 }

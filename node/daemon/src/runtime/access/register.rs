@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use updraft_api::members::{AdmitRequest, TicketChangeRequest};
-use updraft_api::messages::{ApiResponse, ErrorBody, ErrorCode};
+use updraft_api::messages::{ErrorBody, ErrorCode};
 use updraft_api::register::{AdmitView, MachineChangeView, TicketRow, TicketsView, WaitingRow};
 use updraft_api::views::Schema;
 use updraft_engine::io::{MachineChange, OperatorCommand, TicketRecord, WaitingMachine};
@@ -89,7 +89,7 @@ impl Runtime {
 }
 
 impl CallHandler {
-    pub(crate) async fn change_ticket(&self, request: TicketChangeRequest) -> CallResult {
+    pub(crate) async fn change_ticket(&self, request: TicketChangeRequest) -> CallResult<TicketsView> {
         let name = request.name.clone();
         self.run_command(move |runtime| {
             Ok(OperatorCommand::ChangeTicket(request.name.clone(), runtime.ticket_change(&request)?))
@@ -99,13 +99,13 @@ impl CallHandler {
         self.query(move |runtime| {
             let mut view = runtime.list_tickets(0)?;
             view.tickets.retain(|row| row.name == name);
-            Ok(ApiResponse::Tickets(TicketsView { total: view.tickets.len(), ..view }))
+            Ok(TicketsView { total: view.tickets.len(), ..view })
         })
         .await
     }
 
     /// Admits the machines that `request` names, and lists those that still wait.
-    pub(crate) async fn admit(&self, request: AdmitRequest) -> CallResult {
+    pub(crate) async fn admit(&self, request: AdmitRequest) -> CallResult<AdmitView> {
         let admitted = self.event_loop.query(move |runtime| runtime.machines_to_admit(&request)).await??;
         if !admitted.is_empty() {
             let peers = admitted.clone();
@@ -113,14 +113,10 @@ impl CallHandler {
             self.wait_until_durable().await?;
         }
         let waiting = self.event_loop.query(|runtime| runtime.engine.waiting_machines()).await?;
-        Ok(ApiResponse::Admit(AdmitView {
-            schema: Schema,
-            admitted,
-            waiting: waiting.into_iter().map(waiting_row).collect(),
-        }))
+        Ok(AdmitView { schema: Schema, admitted, waiting: waiting.into_iter().map(waiting_row).collect() })
     }
 
-    pub(crate) async fn change_machine(&self, node: String, change: MachineChange) -> CallResult {
+    pub(crate) async fn change_machine(&self, node: String, change: MachineChange) -> CallResult<MachineChangeView> {
         let finding = self
             .event_loop
             .query(move |runtime| runtime.own_catalog().map_err(ErrorBody::from).and(runtime.find_machine(&node)));
@@ -134,7 +130,7 @@ impl CallHandler {
             let name = runtime.engine.fleet().get(&peer_id).and_then(|node| node.status.name.clone());
             let labels = overrides.labels;
             let hold = overrides.hold;
-            Ok(ApiResponse::MachineChange(MachineChangeView { schema: Schema, peer_id, name, labels, hold, connected }))
+            Ok(MachineChangeView { schema: Schema, peer_id, name, labels, hold, connected })
         })
         .await
     }

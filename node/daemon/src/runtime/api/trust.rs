@@ -1,15 +1,14 @@
 //! The node's trust state for `status`, and the parts that an operator may change: bans and the clock.
 
 use updraft_api::conditions::{Condition, ConditionKind};
-use updraft_api::messages::{ApiResponse, ErrorBody, ErrorCode};
-use updraft_api::views::{ClockView, SigningState, SigningView};
+use updraft_api::messages::{ErrorBody, ErrorCode};
+use updraft_api::views::{ClockView, PeersView, SigningState, SigningView};
 use updraft_config::NodeRole;
-use updraft_engine::io::{Now, OperatorCommand, PeerBan};
+use updraft_engine::io::{Now, OperatorCommand};
 use updraft_engine::metadata::clock::expiry_advice;
 use updraft_engine::{Engine, SigningReadiness};
 use updraft_protocol::peer::PeerId;
 
-use super::calls::failure;
 use super::views;
 use crate::runtime::Runtime;
 use crate::runtime::storage::worker::DiskJob;
@@ -29,13 +28,6 @@ pub(crate) fn clock(engine: &Engine, now: Now) -> ClockView {
     let state = engine.clock(now);
     let reason = (!state.is_trusted()).then(|| state.reason(now.wall));
     ClockView { trusted: state.is_trusted(), now: now.wall, not_before: engine.memory().clock.floor(), reason }
-}
-
-/// Lists the bans of peers, the earliest to expire first.
-pub(crate) fn banned(engine: &Engine) -> Vec<PeerBan> {
-    let mut bans: Vec<PeerBan> = engine.bans().cloned().collect();
-    bans.sort_by(|one, other| (one.ends_at, &one.peer).cmp(&(other.ends_at, &other.peer)));
-    bans
 }
 
 /// Maximum number of missing releases that a condition names.
@@ -94,8 +86,8 @@ impl Runtime {
         Some(SigningView { state, reason })
     }
 
-    pub(crate) fn peers(&self) -> ApiResponse {
-        ApiResponse::Peers(views::peers(&self.engine, &self.counters, self.now()))
+    pub(crate) fn peers(&self) -> PeersView {
+        views::peers(&self.engine, &self.counters, self.now())
     }
 
     /// Finds a banned peer by its id, or a suffix of it.
@@ -107,7 +99,8 @@ impl Runtime {
                 let body = ErrorBody::new(ErrorCode::NothingToDo, format!("{name} is not banned"));
                 Err(body.with_hint("`updraft peers --json` lists who is"))
             }
-            _ => Err(failure(format!("more than one banned peer ends in {name}")).with_hint("name it in full")),
+            _ => Err(ErrorBody::new(ErrorCode::Error, format!("more than one banned peer ends in {name}"))
+                .with_hint("name it in full")),
         }
     }
 

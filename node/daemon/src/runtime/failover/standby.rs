@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use updraft_api::ApiCall;
 use updraft_api::failover::{FailoverRole, FailoverView};
-use updraft_api::messages::{ApiRequest, ApiResponse};
+use updraft_api::operations::{ApiRequest, ApiResponse};
 use updraft_api::server::ApiServer;
 use updraft_api::views::StatusView;
 use updraft_config::NodeConfig;
@@ -76,7 +76,7 @@ pub async fn serve_standby(config: &NodeConfig, other: &OtherLeader, stop: &Canc
         while let Some(ApiCall { request, reply, .. }) = called.recv().await {
             let status = StatusView::of_standby(config, other.repository, clock.now(), lock(&view).clone());
             reply.finish(match request {
-                ApiRequest::Status { .. } => Ok(ApiResponse::Status(Box::new(status))),
+                ApiRequest::Status(_) => Ok(ApiResponse::Status(Box::new(status))),
                 _ => Err(failure("this seed is a standby, and another seed is the leader")
                     .with_hint("run this at the leader, which `updraft status` names")),
             });

@@ -2,7 +2,9 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 use updraft_api::members::RevokeRequest;
-use updraft_api::messages::{ApiRequest, ErrorBody, ErrorCode, PublishRequest};
+use updraft_api::messages::{ErrorBody, ErrorCode, PublishRequest};
+use updraft_api::operations::ApiRequest;
+use updraft_api::requests::{ReleasesRequest, StatusRequest, TrustMetadataRequest};
 use updraft_config::{NodeConfig, NodeRole};
 use updraft_engine::io::NodeRecord;
 use updraft_protocol::peer::PeerId;
@@ -67,7 +69,7 @@ impl SeedPair {
         std::fs::write(&file, version.repeat(1_000)).expect("writable");
         let version = version.parse().expect("a version");
         let request = PublishRequest::new(file, "app".parse().expect("a name"), version, 3);
-        seed.request(ApiRequest::Publish(Box::new(request))).await
+        seed.request(ApiRequest::Publish(request)).await
     }
 
     /// The version of the timestamp that members see.
@@ -79,7 +81,7 @@ impl SeedPair {
 }
 
 async fn releases(seed: &RunningNode) -> Vec<String> {
-    let view: Value = seed.request(ApiRequest::Releases { product: None }).await.expect("answered");
+    let view: Value = seed.request(ApiRequest::Releases(ReleasesRequest { product: None })).await.expect("answered");
     let releases = view["releases"].as_array().expect("a list").iter();
     let mut versions: Vec<_> =
         releases.map(|release| release["version"].as_str().expect("a version").to_owned()).collect();
@@ -182,7 +184,7 @@ async fn a_standby_takes_over_from_a_silent_leader() {
     pair.stop("one", one).await;
     stand_by(&config).await.expect("taken over");
     let two = start(config).await.expect("it is the leader now");
-    let status: Value = two.request(ApiRequest::Status { explain: false }).await.expect("answered");
+    let status: Value = two.request(ApiRequest::Status(StatusRequest { explain: false })).await.expect("answered");
     assert_eq!(status["signing"]["state"], "ready", "{status}");
     pair.stop("two", two).await;
 }
@@ -198,7 +200,7 @@ async fn a_seed_whose_backup_was_deleted_signs_once_the_operator_trusts_its_meta
     let one = pair.start("one").await;
     let refused = pair.publish(&one, "1.1.0").await.expect_err("another seed may have signed");
     assert_eq!(refused.code, ErrorCode::BlockedByPolicy);
-    let _: Value = one.request(ApiRequest::TrustMetadata {}).await.expect("trusted");
+    let _: Value = one.request(ApiRequest::TrustMetadata(TrustMetadataRequest {})).await.expect("trusted");
     pair.stop("one", one).await;
     let one = pair.start("one").await;
     pair.publish(&one, "1.1.0").await.expect("published");

@@ -1,7 +1,7 @@
 //! Formats alarms for the notifier, and raises the one about a second seed.
 
 use serde_json::json;
-use updraft_api::messages::{self, ApiResponse};
+use updraft_api::messages::{self};
 use updraft_api::results::TestAlarmView;
 use updraft_api::views::Schema;
 use updraft_engine::io::{EventKind, NodeEvent};
@@ -29,7 +29,7 @@ pub(crate) fn alarm(name: Option<&Label>, event: &messages::EventView) -> AlarmM
 
 impl CallHandler {
     /// Sends one test alarm to each configured `[[notify]]` target.
-    pub(crate) async fn test_alarm(&self) -> CallResult {
+    pub(crate) async fn test_alarm(&self) -> CallResult<TestAlarmView> {
         let making = self.event_loop.query(|runtime| {
             let config = &runtime.config;
             if config.notify.is_empty() {
@@ -49,7 +49,7 @@ impl CallHandler {
                 Err(reason) => view.failed.push(format!("{target}: {reason}")),
             }
         }
-        Ok(ApiResponse::TestAlarm(view))
+        Ok(view)
     }
 }
 

@@ -5,7 +5,8 @@ use std::time::Duration;
 use semver::Version;
 use tokio::time::timeout;
 use updraft_api::channels::{ChannelChangeView, ChannelRequest, ChannelRow, ChannelsView};
-use updraft_api::messages::{ApiResponse, ErrorBody};
+use updraft_api::messages::ErrorBody;
+use updraft_api::permission::CallerScope;
 use updraft_api::views::Schema;
 use updraft_config::NodeRole;
 use updraft_engine::fleet::rollout_summary::RolloutSummary;
@@ -121,7 +122,7 @@ pub(crate) fn sign(
 
 impl CallHandler {
     /// Changes the policy of a channel, or only reports the effect in a dry run.
-    pub(crate) async fn change_channel(&self, request: ChannelRequest) -> CallResult {
+    pub(crate) async fn change_channel(&self, request: ChannelRequest) -> CallResult<ChannelChangeView> {
         let mut unsigned = None;
         if matches!(request.change, ChannelChange::Rollback { .. }) {
             // The target depends on results that may have arrived since the seed last signed any.
@@ -177,7 +178,7 @@ impl CallHandler {
         };
         changed.affected = affected;
         changed.warnings.extend(warnings);
-        Ok(ApiResponse::ChannelChange(Box::new(changed)))
+        Ok(changed)
     }
 
     /// Pauses or resumes by a brake, so that neither waits for a bucket. Returns `None` if the request must be signed
@@ -255,12 +256,19 @@ impl Runtime {
     }
 
     /// Lists the channels, filtered by `product` and `channel` where given.
-    pub(crate) fn channels(&mut self, product: Option<&Product>, channel: Option<&Channel>) -> CallResult {
+    pub(crate) fn channels(
+        &mut self,
+        product: Option<&Product>,
+        channel: Option<&Channel>,
+        scope: &CallerScope,
+    ) -> CallResult<ChannelsView> {
         let now = self.now();
         self.engine.count_machines(now);
         let view = self.engine.braked_catalog().ok_or_else(unverified)?;
         let is_wanted = |(of, name): &(Product, Channel)| {
-            product.is_none_or(|product| of == product) && channel.is_none_or(|channel| name == channel)
+            scope.covers_channel(of, name)
+                && product.is_none_or(|product| of == product)
+                && channel.is_none_or(|channel| name == channel)
         };
         // Only a seed receives reports.
         let newest = |key: &_| self.engine.fleet_counters().results(key, now.wall).last();
@@ -283,6 +291,6 @@ impl Runtime {
             let body = failure(format!("no channel {product}{name} is known here"));
             return Err(body.with_hint("`updraft channel show` lists every channel"));
         }
-        Ok(ApiResponse::Channels(ChannelsView { schema: Schema, channels }))
+        Ok(ChannelsView { schema: Schema, channels })
     }
 }

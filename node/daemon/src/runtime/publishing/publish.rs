@@ -19,9 +19,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
-use updraft_api::messages::{ApiResponse, ErrorBody, ErrorCode, ProgressPhase, RequestProgress, RetireRequest};
+use updraft_api::messages::{ErrorBody, ErrorCode, ProgressPhase, RequestProgress};
 use updraft_api::publish_request::PublishRequest;
 use updraft_api::reply::ReplySender;
+use updraft_api::requests::RetireRequest;
+use updraft_api::results::{PublishView, RetireView};
 use updraft_config::NodeRole;
 use updraft_engine::io::{EventKind, Input, NodeEvent, OperatorCommand, PushedRole};
 use updraft_engine::metadata::catalog::CatalogView;
@@ -154,13 +156,18 @@ impl CallHandler {
 
     /// Publishes a release. `input` is the release's source and `key` is the key file, each set only if the client has
     /// opened it.
-    pub(crate) async fn publish(&self, request: PublishRequest, input: Option<File>, key: Option<File>) -> CallResult {
+    pub(crate) async fn publish(
+        &self,
+        request: PublishRequest,
+        input: Option<File>,
+        key: Option<File>,
+    ) -> CallResult<PublishView> {
         let publisher = self.publisher(request.key.clone(), key).await?;
         Box::pin(publisher.publish(request, input)).await
     }
 
     /// Retires old releases: removes them from the product's list of releases, and signs that list with a later expiry.
-    pub(crate) async fn retire(&self, request: RetireRequest, key: Option<File>) -> CallResult {
+    pub(crate) async fn retire(&self, request: RetireRequest, key: Option<File>) -> CallResult<RetireView> {
         let publisher = self.publisher(request.key.clone(), key).await?;
         Box::pin(publisher.retire(request)).await
     }
@@ -222,7 +229,7 @@ impl Runtime {
 type ReleaseToSign = (Arc<PreparedRelease>, Arc<PublishRequest>);
 
 impl PublishSession {
-    async fn publish(self, request: PublishRequest, release: Option<File>) -> CallResult {
+    async fn publish(self, request: PublishRequest, release: Option<File>) -> CallResult<PublishView> {
         let request = Arc::new(request);
         let view = self.wait_for_seed(request.dry_run).await?;
         let mut prepared = self.pack(&request, release, view.clone()).await?;
@@ -235,7 +242,7 @@ impl PublishSession {
             if prepared.is_published {
                 response.warnings.push("it was published before, the very same; nothing was done".to_owned());
             }
-            return Ok(ApiResponse::Publish(response));
+            return Ok(response);
         }
         self.serve(&prepared.manifest).await?;
         let prepared = Arc::new(prepared);
@@ -275,23 +282,18 @@ impl PublishSession {
                 blocking(move || conditions::expiring_roles(&storage.keys, &view.trusted, wall_clock())).await;
             response.warnings.extend(expiring.iter().map(ToString::to_string));
         }
-        Ok(ApiResponse::Publish(response))
+        Ok(response)
     }
 
-    async fn retire(self, request: RetireRequest) -> CallResult {
+    async fn retire(self, request: RetireRequest) -> CallResult<RetireView> {
         let product = &request.product;
         if request.dry_run {
             let view = self.wait_for_seed(true).await?;
-            return Ok(ApiResponse::Retire(retire::retire_view(
-                product,
-                &retire::paths(&request, &view)?,
-                &view,
-                None,
-            )));
+            return Ok(retire::retire_view(product, &retire::paths(&request, &view)?, &view, None));
         }
         let done = self.sign_and_submit(product, None, |view| retire::paths(&request, view)).await?;
         let view = self.wait_for_seed(false).await?;
-        Ok(ApiResponse::Retire(retire::retire_view(product, &done.1, &view, Some(done.0))))
+        Ok(retire::retire_view(product, &done.1, &view, Some(done.0)))
     }
 
     /// Delegates a new product to this publisher. Needs the targets key.

@@ -9,7 +9,8 @@ use serde_json::Value;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
-use updraft_api::messages::{ApiRequest, ErrorBody, ErrorCode, RequestProgress, ResponseLine};
+use updraft_api::messages::{ErrorBody, ErrorCode, RequestProgress, ResponseLine};
+use updraft_api::operations::{ApiRequest, Operation};
 use updraft_api::{ApiCall, reply};
 use updraft_engine::io::{Actor, LiveSettings};
 use updraft_protocol::key::SharedSigner;
@@ -37,7 +38,16 @@ pub struct RunningNode {
 }
 
 impl RunningNode {
-    /// Sends a request as a client of the local API does, and waits for the response.
+    /// Runs an operation as a client of the local API does, and waits for its response.
+    ///
+    /// # Errors
+    ///
+    /// If the node refuses the request, or has stopped.
+    pub async fn call<O: Operation>(&self, operation: O) -> Result<O::Response, ErrorBody> {
+        self.request(operation.into()).await
+    }
+
+    /// Sends any request, and decodes the JSON of its response as `R`.
     ///
     /// # Errors
     ///

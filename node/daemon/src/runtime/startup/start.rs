@@ -30,7 +30,7 @@ use super::open::{NodeStorage, OpenError, wall_clock};
 use super::restore::RestoredSubscriptions;
 use super::{identity, restore};
 use crate::notifier::Notifier;
-use crate::runtime::api::calls;
+use crate::runtime::api::dispatch;
 use crate::runtime::api::http_backend::HttpBackend;
 use crate::runtime::event_loop::EventLoop;
 use crate::runtime::failover::{self, FailoverError, LeaderLease};
@@ -248,6 +248,7 @@ async fn begin(mut config: NodeConfig, is_online: bool) -> Result<RunningNode, S
         backlog: VecDeque::new(),
         event_loop: event_loop.clone(),
         actor: Arc::default(),
+        is_audited: false,
         request_count: 0,
         remote_calls: std::collections::BTreeMap::new(),
         monitor: ConditionMonitor::default(),
@@ -269,7 +270,7 @@ async fn begin(mut config: NodeConfig, is_online: bool) -> Result<RunningNode, S
         spawn(lease.clone().keep(event_loop.clone()));
     }
     let task = spawn(runtime.run(swarm, inputs, steps, effects));
-    spawn(stop.run_until_cancelled_owned(calls::serve(event_loop.clone(), called)));
+    spawn(stop.run_until_cancelled_owned(dispatch::serve(event_loop.clone(), called)));
     if is_online && let Some(lease) = lease {
         spawn(lease.run(event_loop.clone()));
     }

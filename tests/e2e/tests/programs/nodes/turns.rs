@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::Value;
 use updraft_api::channels::ChannelRequest;
-use updraft_api::messages::ApiRequest;
+use updraft_api::operations::ApiRequest;
 use updraft_api::views::StatusView;
 use updraft_config::{NodeConfig, SubscriptionConfig};
 use updraft_engine::io::{ActivationSettings, HealthPolicy, HealthProbe, PreInstallHook};
@@ -65,7 +65,7 @@ async fn machines_of_a_group_update_one_after_another_once_their_hooks_agree() {
     let turns = Some(vec!["group=web:1".parse().expect("a group")]);
     let change = ChannelChange::Set(ChannelSettings { turns, ..ChannelSettings::default() });
     let request = ChannelRequest { product: product(), channel: Channel::stable(), change, dry_run: false };
-    call::<Value>(cluster.seed(), ApiRequest::ChangeChannel(Box::new(request))).await.expect("granted");
+    call::<Value>(cluster.seed(), ApiRequest::ChangeChannel(request)).await.expect("granted");
 
     publish("1.1.0").await;
     for peer in &cluster.peers {

@@ -80,6 +80,7 @@ fn search(request: &FleetRequest) -> (u64, Vec<updraft_api::fleet::FleetNode>) {
         })
     };
     let fleet = FleetSnapshot {
+        scope: &updraft_api::permission::CallerScope::Local,
         known: &machines(),
         channels: &[(followed("app"), policy(2)), (followed("tool"), policy(1))].into(),
         contact: &|_, node| if node.last_seen < at(0) { MachinePresence::Gone } else { MachinePresence::Connected },
