@@ -4,8 +4,7 @@
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
-
-use super::views::{StatusView, if_known};
+use updraft_protocol::text::if_known;
 
 /// The kind of a condition. Later versions may add kinds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
@@ -124,18 +123,6 @@ impl fmt::Display for Condition {
         match &self.hint {
             Some(hint) => write!(f, "{}; {hint}", self.message),
             None => f.write_str(&self.message),
-        }
-    }
-}
-
-impl StatusView {
-    /// Adds conditions, and their sentences to `warnings`.
-    pub fn add_conditions(&mut self, conditions: Vec<Condition>) {
-        for condition in conditions {
-            if !matches!(condition.kind, ConditionKind::SecondSeed | ConditionKind::Equivocation) {
-                self.warnings.push(condition.to_string());
-            }
-            self.conditions.push(condition);
         }
     }
 }

@@ -6,7 +6,7 @@ mod declaration;
 
 use serde::de::DeserializeOwned;
 
-use self::OfflineSupport::{AnyNode, Never, SeedOnly};
+use self::OfflineSupport::{AnyNode, Never, SeedOnly, SeedWithoutBucket};
 use self::declaration::operations;
 pub use self::declaration::{AuditEntry, OfflineSupport, Route};
 use crate::channels::{ChannelChangeView, ChannelRequest, ChannelsView};
@@ -58,7 +58,7 @@ operations! {
     /// Lists the known releases.
     GET releases: Releases(ReleasesRequest) -> ReleasesView {
         permission: |_| Permission::Watch,
-        offline: SeedOnly,
+        offline: SeedWithoutBucket,
         audit: |_| None,
     }
 
@@ -100,7 +100,7 @@ operations! {
     /// Queries the node's history.
     GET history: History(HistoryRequest) -> HistoryView {
         permission: |_| Permission::Watch,
-        offline: SeedOnly,
+        offline: SeedWithoutBucket,
         audit: |_| None,
     }
 
@@ -250,7 +250,7 @@ operations! {
     /// Queries the status that nodes have reported. Only on a seed.
     GET fleet: Fleet(FleetRequest) -> FleetView {
         permission: |_| Permission::Watch,
-        offline: SeedOnly,
+        offline: SeedWithoutBucket,
         audit: |_| None,
     }
 

@@ -10,6 +10,7 @@ use updraft_api::messages::ResponseLine;
 use updraft_api::operations::{ApiRequest, OfflineSupport, Operation};
 use updraft_config::bucket::BucketOrOff;
 use updraft_config::{ConfigLayer, NodeRole};
+use updraft_daemon::runtime::failover::shares_bucket;
 use updraft_daemon::runtime::startup::inspect;
 use updraft_daemon::runtime::{RecoveryReport, RunningNode, start_offline};
 use updraft_engine::io::Actor;
@@ -18,7 +19,7 @@ use updraft_protocol::key::SharedSigner;
 use updraft_protocol::time::UtcTime;
 use updraft_publisher::keys::PassphraseProvider;
 
-use super::error::CommandError;
+use super::error::{CommandError, ExitCode};
 use super::output::Output;
 use super::progress::ProgressDisplay;
 use super::remote::RemoteSeed;
@@ -131,7 +132,12 @@ pub(super) fn call_offline(
     let config = updraft_config::load(flags)?.config;
     // Asked here, because root then becomes the directory's owner.
     let actor = Actor { user: access::invoking_user(), ..Actor::default() };
+    let is_query = request.offline_support() == OfflineSupport::SeedWithoutBucket;
     access::as_owner(data_dir, || {
+        if is_query && shares_bucket(&config) {
+            let message = "this seed is stopped and shares a bucket, so another seed may have newer data";
+            return Err(CommandError::new(ExitCode::NodeUnreachable, message).with_hint("start it, or ask the leader"));
+        }
         block_on(async {
             let node = start_offline(config).await?;
             let response = call_in_process(&node, request, actor, files, keys, output).await;

@@ -35,7 +35,16 @@ pub(crate) fn run(args: &FleetArgs, global: &GlobalArgs, output: &mut Output) ->
     if let Some(command) = &args.command {
         return machine::run(command, global, output);
     }
-    let view = all_pages(&args.request, |page| global.client()?.call(page, output))?;
+    let client = global.client()?;
+    let mut is_offline = false;
+    let view = all_pages(&args.request, |page| {
+        let response = client.call_with(page, Vec::new(), output)?;
+        is_offline = response.is_offline;
+        Ok::<_, CommandError>(response.view)
+    })?;
+    if is_offline {
+        output.note("the seed is not running; this is what it knew when it stopped");
+    }
     output.print(&view, |view, painter| render(view, args.request.outdated, painter))?;
     if view.role == NodeRole::Peer {
         output.note("this node is a peer and knows only itself; the seed knows the fleet");

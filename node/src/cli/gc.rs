@@ -1,8 +1,9 @@
 //! `updraft gc`: removes unneeded files, and shows why the others are kept.
 
 use clap::Args;
-use updraft_api::gc::{DiskView, GcArtifact, GcTree, GcView};
+use updraft_api::gc::{GcArtifact, GcTree, GcView};
 use updraft_api::requests::GcRequest;
+use updraft_api::views::DiskView;
 use updraft_protocol::names::{Platform, Product};
 use updraft_protocol::units::bytes;
 

@@ -113,6 +113,9 @@ fn content(reader: impl Read + Send + 'static) -> ByteStream {
 
 fn command_error(error: io::Error) -> CommandError {
     match error.downcast::<ClientError>() {
+        Ok(error @ ClientError::Unreachable { .. }) => {
+            CommandError::from(error).with_reason("only a running node serves its files")
+        }
         Ok(error) => error.into(),
         Err(error) => CommandError::error(error.to_string()),
     }

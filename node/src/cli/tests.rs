@@ -345,6 +345,19 @@ fn events_are_a_json_object_a_line_and_losses_go_to_stderr() {
 }
 
 #[test]
+fn a_stopped_seed_answers_the_queries_about_what_it_has_saved() {
+    let dir = tempfile::tempdir().expect("a directory");
+    drop(updraft_daemon::runtime::startup::open::NodeStorage::create(dir.path(), &[]).expect("a new repository"));
+    let code = |line| without_node(line, dir.path()).0.unwrap_or_else(|error| error.exit_code());
+    for line in ["releases", "history", "fleet", "channel show", "ticket --list"] {
+        assert_eq!(code(line), ExitCode::Ok, "{line}");
+    }
+    for line in ["status", "peers", "events"] {
+        assert_eq!(code(line), ExitCode::NodeUnreachable, "{line}");
+    }
+}
+
+#[test]
 fn without_a_node_inspecting_commands_end_with_8() {
     let dir = tempfile::tempdir().expect("a directory");
     for line in ["status", "peers", "releases", "fetch a", "install a", "rollback a --yes", "history", "events -f"] {

@@ -16,6 +16,9 @@ pub enum OfflineSupport {
     AnyNode,
     /// The command opens the data directory itself, if that is a seed's.
     SeedOnly,
+    /// Like `SeedOnly`, unless the seed shares a bucket. The command would take the lease, so a script that polls
+    /// could keep a standby from taking over.
+    SeedWithoutBucket,
     /// The node must run, for this reason.
     Never(&'static str),
 }

@@ -35,7 +35,7 @@ pub(super) use self::backup::remove_key;
 use self::backup::{BackupArchive, BackupKey, LeaderInfo, SeedBackup, versions};
 pub(super) use self::election::open;
 use self::election::{POSITION_KEY, signed_set};
-pub use self::election::{import_key, stand_by, take_over};
+pub use self::election::{import_key, shares_bucket, stand_by, take_over};
 pub use self::error::FailoverError;
 pub(crate) use self::error::OtherLeader;
 use self::publication::BucketUpload;

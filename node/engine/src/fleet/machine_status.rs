@@ -7,6 +7,7 @@ use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::node_status::{ClosedGate, ProductRecord};
 use updraft_protocol::outcome::InstallOutcome;
 use updraft_protocol::rollout::{ChannelPolicy, Offer, StageTarget};
+use updraft_protocol::text::if_known;
 use updraft_protocol::time::UtcTime;
 
 use super::tally::result_of;
@@ -22,7 +23,7 @@ pub(crate) const DOWNLOADING: &str = "downloading";
 pub(crate) const MAX_UNSEEN_S: i64 = 25 * 60 * 60;
 
 /// The state of a machine, in one word. States in which a person must act come first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum MachineState {
@@ -35,6 +36,7 @@ pub enum MachineState {
     /// The machine did not connect for a long time.
     Gone,
     /// The machine does not run its channel's current release, and has reported no reason.
+    #[default]
     Behind,
     /// The machine is not connected, and its last report is stale.
     Offline,
@@ -52,14 +54,17 @@ updraft_protocol::display_as_in_json!(MachineState);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct MachineStatus<T = String> {
+    #[serde(deserialize_with = "if_known")]
     pub state: MachineState,
     /// The closed gate that keeps the machine from installing, if any.
+    #[serde(default, deserialize_with = "if_known")]
     pub gate: Option<GateName>,
     /// The reason for the state, as the machine reported it; `None` if there is no reason.
     pub reason: Option<T>,
     /// Time at which the gate that blocks the install opens by itself, if that is known.
     pub opens_at: Option<UtcTime>,
     /// The party that can open the gate that blocks the install; `None` if no action is needed.
+    #[serde(default, deserialize_with = "if_known")]
     pub opened_by: Option<OpenedBy>,
 }
 

@@ -1,6 +1,7 @@
 //! Channels and their changes as text.
 
 use updraft_api::channels::{ChannelChangeView, ChannelRow, ChannelsView};
+use updraft_daemon::runtime::startup::open::wall_clock;
 use updraft_engine::fleet::controller::{FAILED_EVERYWHERE, OfferCondition};
 use updraft_engine::fleet::impact::{AffectedMachines, MachineEffect};
 use updraft_engine::fleet::rollout_summary::{ChannelHealth, OfferSummary, StageState};
@@ -133,7 +134,7 @@ fn render_details(row: &ChannelRow, painter: Painter) -> String {
         format!("{version} waits for approval: updraft channel promote {} {version} --to {}", row.product, row.channel)
     }));
     lines.extend(progress.last_known_good.as_ref().map(|version| format!("last known good release: {version}")));
-    let target = policy.rollback_target(super::wall_clock()).filter(|to| progress.last_known_good.as_ref() != Some(to));
+    let target = policy.rollback_target(wall_clock()).filter(|to| progress.last_known_good.as_ref() != Some(to));
     lines.extend(target.map(|version| format!("a rollback goes to {version}")));
     lines.extend(policy.plan.as_ref().map(|plan| format!("plan for every release: {plan}")));
     lines.extend(progress.clock_reason.as_ref().map(|reason| format!("stages open by the clock, because {reason}")));

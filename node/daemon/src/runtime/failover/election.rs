@@ -78,6 +78,11 @@ pub(in crate::runtime) async fn open(
     Box::pin(acquire(config, TakeoverPolicy::Never, stop)).await
 }
 
+/// Whether the stopped node is a seed that shares a bucket, so that even an offline start acquires the lease.
+pub fn shares_bucket(config: &NodeConfig) -> bool {
+    open_local(config).is_ok_and(|(_, bucket)| bucket.is_some())
+}
+
 fn no_bucket() -> FailoverError {
     FailoverError::Refused("no bucket is named from which this seed could take over: --take-over s3://NAME".to_owned())
 }

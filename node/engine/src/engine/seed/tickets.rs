@@ -245,7 +245,7 @@ impl Engine {
             let is_in_use = || match self.ticket_state(record, now) {
                 TicketState::Open | TicketState::Full => true,
                 TicketState::Closed | TicketState::Void => self.machines_with(&record.claims.ticket) > 0,
-                TicketState::Expired | TicketState::Revoked => false,
+                TicketState::Expired | TicketState::Revoked | TicketState::Unknown => false,
             };
             until.seconds_since(now) <= warning_s && is_in_use()
         })
