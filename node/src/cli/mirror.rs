@@ -218,7 +218,7 @@ impl MirrorUpdater {
             return Ok(None);
         }
         // Create the ticket before copying: a machine rejects metadata that is older than its ticket.
-        let ticket = self.missing_ticket(output).await?;
+        let ticket = self.missing_ticket().await?;
         let mut copied = self.copy(output).await?;
         // A copy that is kept up to date gets each stage as it opens.
         copied.warnings.retain(|_| !self.is_watching);
@@ -232,14 +232,13 @@ impl MirrorUpdater {
     }
 
     /// Creates and returns a ticket if the copy is for air-gapped machines (`--plain`) and has no ticket yet.
-    async fn missing_ticket(&self, output: &mut Output) -> Result<Option<String>, CommandError> {
+    async fn missing_ticket(&self) -> Result<Option<String>, CommandError> {
         if !self.filter.is_plain
             || self.target.get(TICKET_FILE, MAX_TICKET_BYTES).await.map_err(command_error)?.is_some()
         {
             return Ok(None);
         }
-        let request = TicketRequest::default();
-        let view = api::Client::Local(self.node.0.clone()).call(request, output)?;
+        let view = api::Client::Local(self.node.0.clone()).poll(TicketRequest::default())?;
         Ok(Some(format!("{}\n", view.ticket)))
     }
 
