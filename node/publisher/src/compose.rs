@@ -21,7 +21,9 @@ use updraft_platform::dir::Dir;
 use updraft_platform::file::{self, FileKind};
 use updraft_protocol::digest::Digest;
 
-use super::images::{ImageRequest, SourceImage, copy_layer, run};
+use self::images::{ImageRequest, SourceImage, copy_layer, run};
+
+mod images;
 
 /// Timeout of a call of Compose, which only reads local files here.
 const COMPOSE_TIMEOUT: Duration = Duration::from_secs(120);

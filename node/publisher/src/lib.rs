@@ -37,7 +37,6 @@ mod artifact;
 pub mod ceremony;
 pub mod compose;
 mod foreign;
-mod images;
 pub mod keys;
 pub mod members_keys;
 pub mod mirror;

@@ -17,8 +17,8 @@ use updraft_platform::subprocess::{Subprocess, SubprocessError};
 use updraft_protocol::digest::{Digest, Hasher};
 use updraft_protocol::names::normalise_platform;
 
-use super::compose::BundleError;
-use super::foreign::{self, TarCompression};
+use super::BundleError;
+use crate::foreign::{self, TarCompression};
 
 /// Timeout of the download or export of one image. Bounds the wait for a registry or an engine that hangs.
 const COPY_TIMEOUT: Duration = Duration::from_secs(6 * 3_600);
@@ -75,7 +75,7 @@ impl ImageRequest<'_> {
         let directory = if path.metadata().map_err(BundleError::io(&path))?.is_dir() {
             path
         } else {
-            drop(super::open(&path).map_err(|_| unknown())?);
+            drop(crate::open(&path).map_err(|_| unknown())?);
             let format = foreign::detect(&path, "").ok().and_then(|found| found.archive).ok_or_else(unknown)?;
             let tree = scratch.join("tree");
             file::create_public_dir(&tree).map_err(BundleError::io(&tree))?;
@@ -148,7 +148,7 @@ fn without_pinned_tag(name: &str) -> String {
 }
 
 fn read_json(path: &Path) -> Option<(Vec<u8>, Value)> {
-    let bytes = bounded::read_open(super::open(path).ok()?, MAX_JSON_BYTES).ok()?;
+    let bytes = bounded::read_open(crate::open(path).ok()?, MAX_JSON_BYTES).ok()?;
     serde_json::from_slice(&bytes).ok().map(|value| (bytes, value))
 }
 
@@ -221,7 +221,7 @@ impl SourceImage {
 /// Decompresses the layer at `from` into the new file `to`, and checks that its content has the digest `expected`.
 pub(super) fn copy_layer(from: &Path, expected: Digest, to: &Path) -> Result<(), BundleError> {
     let copy = || -> io::Result<Digest> {
-        let mut source = super::open(from).map_err(io::Error::other)?;
+        let mut source = crate::open(from).map_err(io::Error::other)?;
         let mut head = Vec::new();
         let mut hasher = Hasher::new();
         source.by_ref().take(8).read_to_end(&mut head)?;
