@@ -170,8 +170,7 @@ pub struct ProductRecord {
 impl ProductRecord {
     /// The failure of a release that stays in place, because no older one can read its data.
     pub fn irreversible_failure(&self) -> Option<&InstallResult> {
-        let runs = self.runs.as_ref()?;
-        self.min_version.as_ref()?;
+        let runs = self.min_version.as_ref().and(self.runs.as_ref())?;
         self.results.iter().find(|result| result.has_failed && result.version == *runs)
     }
 

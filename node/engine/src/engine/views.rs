@@ -177,7 +177,10 @@ impl Engine {
     /// The reason why a wanted artifact is not downloading; `None` if the artifact is downloading or is not wanted.
     pub fn waiting_for(&self, artifact: &Digest) -> Option<String> {
         if let Some(step) = self.patches.active(artifact) {
-            let applying = self.patches.is_applying(artifact).then(|| format!("applying the {step}"));
+            let applying = self
+                .patches
+                .is_applying(artifact)
+                .then(|| format!("applying the {}", step.describe(self.trees_of(&step.to.id.product))));
             return applying.or_else(|| step.chain().find_map(|step| self.waiting_for(&step.patch.sha256)));
         }
         let supply = self.wanted.get(artifact)?;

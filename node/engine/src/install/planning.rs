@@ -177,7 +177,7 @@ impl Subscription {
         self.enter(AttemptState::Fetching { release: release.clone(), patch_error: None });
         // At a retry, the download is complete already.
         if self.backoffs.iter().all(|backoff| backoff.artifact != release.artifact) {
-            let how = patch.map(|patch| format!(" as a {patch}")).unwrap_or_default();
+            let how = patch.map(|patch| format!(" as a {}", patch.describe(self.installed.iter()))).unwrap_or_default();
             self.emit(EventKind::FetchStarted, release.id.version.clone(), format!("fetching {}{how}", release.id));
         }
     }

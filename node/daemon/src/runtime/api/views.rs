@@ -131,7 +131,7 @@ pub(crate) fn reason(engine: &Engine, subscription: &Subscription) -> Option<Str
     }
     let installed =
         if subscription.state() == InstallState::Committed { subscription.installed.as_ref() } else { None };
-    let how = installed.and_then(|installed| engine.describe_fetch(&installed.artifact));
+    let how = installed.and_then(|installed| engine.describe_fetch(&subscription.spec.product, &installed.artifact));
     let how = how.map(|how| format!("; {how}")).unwrap_or_default();
     Some(format!("{}{how}", subscription.reason)).filter(|reason| !reason.is_empty())
 }
