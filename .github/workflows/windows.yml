@@ -22,7 +22,7 @@ jobs:
           apt-get update
           apt-get install -y --no-install-recommends g++-mingw-w64-x86-64 gcc-mingw-w64-x86-64 msitools nasm python3 wixl zip
       - run: node/packaging/build --target x86_64-pc-windows-gnu
-      - run: tests/system/windows/prepare
+      - run: tests/windows/prepare
       - uses: actions/upload-artifact@v4
         with:
           name: windows-test
@@ -60,7 +60,7 @@ jobs:
           Set-MpPreference -DisableRealtimeMonitoring $false
           Get-MpComputerStatus
       # The step ends before the job does, so that the logs are kept.
-      - run: .\tests\system\windows\on-windows.ps1 -Kills 50
+      - run: .\tests\windows\on-windows.ps1 -Kills 50
         if: ${{ !cancelled() }}
         timeout-minutes: 100
       - uses: actions/upload-artifact@v4

@@ -54,7 +54,6 @@ mod remote;
 mod run_node;
 mod seed;
 mod setup;
-mod signals;
 mod signer;
 mod status;
 mod table;
@@ -107,14 +106,6 @@ impl GlobalArgs {
         match &self.data_dir {
             Some(directory) => absolute(directory),
             None => Ok(default_data_dir()?),
-        }
-    }
-
-    /// The client for the seed of `--join`, or else for the node of the data directory.
-    fn client(&self) -> Result<api::Client, CommandError> {
-        match &self.seed {
-            Some(seed) => Ok(api::Client::Remote(seed.clone())),
-            None => self.data_dir().map(api::Client::Local),
         }
     }
 
@@ -175,7 +166,7 @@ pub(crate) enum CliCommand {
     Assign(channel::AssignArgs),
     /// Stop and uninstall an assigned product (at a seed, running or not)
     Unassign(channel::UnassignArgs),
-    /// Show the inventory: machines with their versions, states and errors (at a seed, running or not)
+    /// Show the inventory: machines with their versions, states and errors (at a seed)
     Fleet(fleet::FleetArgs),
     /// Serve a web dashboard of the fleet (at a peer: of this machine)
     Dashboard(dashboard::DashboardArgs),
@@ -292,9 +283,9 @@ fn dispatch(cli: Cli, output: &mut Output) -> Result<ExitCode, CommandError> {
         CliCommand::Token(request) => members::token(request, &global, output),
         CliCommand::Guests(command) => members::guests(&command, &global, output),
         CliCommand::Publish(args) => publish::run(args, &global, output),
-        CliCommand::Releases(args) => releases::run(&args, &args.join.connect(global)?, output),
+        CliCommand::Releases(args) => releases::run(args, &global, output),
         CliCommand::Retire(args) => publish::retire(args, &global, output),
-        CliCommand::Status(args) => status::run(&args, &args.join.connect(global)?, output),
+        CliCommand::Status(args) => status::run(&args, &global, output),
         CliCommand::Peers(args) => peers::run(args, &global, output),
         CliCommand::Channel { command, join } => channel::run(command, &join.connect(global)?, output),
         CliCommand::Assign(args) => channel::assign(args, &global, output),

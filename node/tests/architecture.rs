@@ -86,14 +86,6 @@ fn imports_of_the_engine_are_recognised() {
     assert!(imported_folders("use super::catalog::CatalogView;", 2).is_empty());
 }
 
-#[test]
-fn the_runtime_does_not_import_the_doctor() {
-    let mut lines = code_in(&Path::new(NODE).join("daemon/src"), "runtime");
-    assert!(!lines.is_empty(), "the runtime has moved: this test looks at nothing");
-    lines.retain(|(_, line)| line.contains("::doctor") || line.contains("doctor::"));
-    assert_eq!(lines, []);
-}
-
 /// Words by which code names an operating system.
 const SYSTEMS: [&str; 21] = [
     "std::os::",
@@ -133,20 +125,11 @@ fn only_the_platform_names_an_operating_system() {
 }
 
 #[test]
-fn only_the_legacy_module_of_a_crate_names_the_previous_version() {
+fn only_the_legacy_module_of_a_crate_names_the_first_version() {
     for root in &source_roots() {
         let legacy = code_in(root, "legacy");
-        let is_stray = |found: &(PathBuf, String)| found.1.contains("0.2.0") && !legacy.contains(found);
+        let is_stray = |found: &(PathBuf, String)| found.1.contains("0.1.0") && !legacy.contains(found);
         assert_eq!(code_in(root, "").into_iter().filter(is_stray).collect::<Vec<_>>(), []);
-    }
-}
-
-/// A comment may still say where an old file comes from.
-#[test]
-fn no_code_names_an_unsupported_version() {
-    for root in &source_roots() {
-        let found: Vec<_> = code_in(root, "").into_iter().filter(|(_, line)| line.contains("0.1.0")).collect();
-        assert_eq!(found, []);
     }
 }
 

@@ -73,18 +73,15 @@ pub struct NodeStatus {
     pub name: Option<Label>,
     /// The machine's labels, at most [`MAX_LABELS`](crate::limits::MAX_LABELS).
     pub labels: Labels,
-    /// The node's software and version, such as `updraft/0.2.0`.
+    /// The node's software and version, such as `updraft/0.1.0`.
     pub agent: Option<Label>,
-    /// The platform whose builds the node installs; `None` until it has reported one.
+    /// The platform whose builds the node installs; `None` from a node with 0.1.0.
     #[serde(default, skip_serializing_if = "is_default")]
     pub platform: Option<Platform>,
     /// The revision of the [overrides](crate::members::MachineOverrides) that the machine has applied.
     #[serde(default, skip_serializing_if = "is_default")]
     pub revision: u32,
-    /// Those overrides, for a seed that has lost them; `None` if there are none, and from a node with 0.2.0.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub overrides: Option<Box<crate::members::MachineOverrides>>,
-    /// The highest schema of patches that the node applies. Only a seed with 0.2.0 reads it.
+    /// The highest schema of patches that the node applies. Updraft 0.1.0 does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub patch_schema: Option<u64>,
     /// The closed gates that block pending updates, one per product: the gate that will open last. At most
@@ -99,8 +96,8 @@ pub struct NodeStatus {
 }
 
 impl NodeStatus {
-    /// Drops overrides and outputs, and then results and hints, until the status fits into a frame. The seed then still
-    /// has the last report of each product.
+    /// Drops outputs, and then results and hints, until the status fits into a frame. The seed then still has the last
+    /// report of each product.
     #[must_use]
     pub fn within_frame(mut self) -> Self {
         /// Bytes that a frame needs around the status.
@@ -113,14 +110,9 @@ impl NodeStatus {
         for reduce in reductions {
             let length = serde_json::to_vec(&self).map_or(0, |json| json.len()) + ENVELOPE_BYTES;
             if length <= MAX_CONTROL_FRAME_BYTES as usize {
-                return self;
+                break;
             }
-            self.overrides = None;
             self.products.values_mut().for_each(reduce);
-        }
-        // The reason says it too.
-        for gate in &mut self.closed {
-            gate.is_removal = None;
         }
         self
     }
@@ -170,7 +162,8 @@ pub struct ProductRecord {
 impl ProductRecord {
     /// The failure of a release that stays in place, because no older one can read its data.
     pub fn irreversible_failure(&self) -> Option<&InstallResult> {
-        let runs = self.min_version.as_ref().and(self.runs.as_ref())?;
+        let runs = self.runs.as_ref()?;
+        self.min_version.as_ref()?;
         self.results.iter().find(|result| result.has_failed && result.version == *runs)
     }
 
@@ -191,9 +184,6 @@ pub struct ClosedGate {
     /// The node's explanation of why the gate is closed, at most
     /// [`MAX_OUTCOME_TEXT_BYTES`](crate::limits::MAX_OUTCOME_TEXT_BYTES) long.
     pub reason: String,
-    /// Whether the gate delays the removal of a product that is no longer assigned. `None` if the node does not say.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub is_removal: Option<bool>,
     pub opens_at: Option<UtcTime>,
 }
 

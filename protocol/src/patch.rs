@@ -13,7 +13,7 @@ use crate::tuf::{CustomJson, TargetInfo};
 /// The schema version of a patch's `custom.updraft` field. Also identifies the bytes that packing a directory produces:
 /// both schemas need new numbers if another packer, or another version of zstd, produces different bytes.
 const PLAIN_SCHEMA: u64 = 1;
-/// The schema of a patch that sees through compressed files.
+/// The schema of a patch that sees through compressed files. Updraft 0.1.0 ignores such a patch.
 pub const RECOMPRESSING_SCHEMA: u64 = 2;
 
 /// The highest zstd level at which nodes repack a patched directory into its artifact.
@@ -42,6 +42,26 @@ pub struct Patch {
     /// For a patch that sees through compressed files: the disk space for their uncompressed data, in bytes. Applying
     /// it stops there.
     pub temporary_bytes: Option<u64>,
+}
+
+/// The nodes that can apply a patch that sees through compressed files.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RecompressionSupport {
+    /// The seed, and all machines that install the product.
+    Fleet,
+    /// The seed, but not all of these machines.
+    Seed,
+    /// Not even the seed, which would refuse a push with such a patch.
+    #[default]
+    #[serde(other)]
+    Absent,
+}
+
+impl RecompressionSupport {
+    pub fn is_absent(&self) -> bool {
+        *self == Self::Absent
+    }
 }
 
 /// The JSON form of a patch's description: the field `custom.updraft` of its TUF target.

@@ -9,9 +9,9 @@
 use serde::{Deserialize, Serialize};
 
 use crate::digest::Digest;
-use crate::legacy::RecompressionSupport;
 use crate::limits::MAX_REASON_BYTES;
 use crate::names::Channel;
+use crate::patch::RecompressionSupport;
 use crate::rollout::RolloutSchedule;
 use crate::text::truncate;
 use crate::tuf::RoleName;
@@ -77,7 +77,7 @@ pub enum PushResponse {
     Bases {
         /// SHA-256 of each base release's artifact, the most useful first.
         artifacts: Vec<Digest>,
-        #[serde(default)]
+        #[serde(default, skip_serializing_if = "RecompressionSupport::is_absent")]
         recompression: RecompressionSupport,
     },
 }
@@ -155,7 +155,7 @@ pub(crate) mod tests {
             any::<u64>().prop_map(|version| PushResponse::Overtaken { version }),
             "\\PC{0,40}".prop_map(|reason| PushResponse::Refused { reason }),
             proptest::collection::vec(any::<[u8; 32]>().prop_map(Digest::from), 0..=MAX_PATCHES)
-                .prop_map(|artifacts| PushResponse::Bases { artifacts, recompression: RecompressionSupport::Fleet }),
+                .prop_map(|artifacts| PushResponse::Bases { artifacts, recompression: RecompressionSupport::Seed }),
         ]
     }
 
@@ -227,12 +227,12 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn bases_are_exchanged_with_0_2_0() {
-        let bases = PushResponse::Bases { artifacts: Vec::new(), recompression: RecompressionSupport::Fleet };
-        let response = MetaResponse::Push(bases);
-        let text = |word: &str| format!(r#"{{"push":{{"bases":{{"artifacts":[],"recompression":"{word}"}}}}}}"#);
-        assert_eq!(response.encode(), text("fleet").into_bytes());
-        assert_eq!(MetaResponse::decode(text("seed").as_bytes()), Ok(response));
+    fn a_seed_that_names_no_known_support_for_recompression_has_none() {
+        let bases = PushResponse::Bases { artifacts: Vec::new(), recompression: RecompressionSupport::Absent };
+        for more in ["", r#","recompression":"later""#] {
+            let response = format!(r#"{{"push":{{"bases":{{"artifacts":[]{more}}}}}}}"#);
+            assert_eq!(MetaResponse::decode(response.as_bytes()), Ok(MetaResponse::Push(bases.clone())));
+        }
     }
 
     #[test]

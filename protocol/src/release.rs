@@ -87,7 +87,7 @@ pub struct ReleaseContent {
     /// Number of files, directories and links.
     pub entries: u64,
     /// SHA-256 of the same stream with each file's SHA-256 in place of its data and padding. With it, a node verifies a
-    /// tree without reading the files that a patch left unchanged. `None` for a single file, and in a release of 0.1.0.
+    /// tree without reading the files that a patch left unchanged. `None` for a single file, and from Updraft 0.1.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files_sha256: Option<Digest>,
 }

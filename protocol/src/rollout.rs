@@ -16,7 +16,6 @@ use crate::names::Product;
 use crate::node_status::{Label, Labels};
 use crate::time::UtcTime;
 
-mod file;
 mod halt;
 mod offer;
 mod rolling_group;
@@ -363,7 +362,7 @@ impl ChannelPolicy {
             Some(other) => return Err(PolicyError::Schema(other)),
             None => return Err(malformed("the number 'schema' is missing".to_owned())),
         }
-        let policy = file::read(file)?;
+        let policy = crate::legacy::read_policy(file)?;
         policy.check_lists()?;
         Ok(policy)
     }
@@ -409,7 +408,7 @@ impl ChannelPolicy {
 
     /// Encodes the policy as a channel file: canonical JSON, with control characters escaped.
     pub fn encode(&self) -> Vec<u8> {
-        let mut file = file::write(self);
+        let mut file = crate::legacy::write_policy(self);
         file["schema"] = SCHEMA.into();
         canonical::escape_controls(canonical::encode(&file))
     }

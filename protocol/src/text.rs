@@ -86,15 +86,3 @@ macro_rules! display_as_in_json {
         }
     )+ };
 }
-
-/// Deserialises an enum, and returns its default for an unknown variant. A node that updates itself may be newer than
-/// the packaged command that reads its response.
-///
-/// # Errors
-///
-/// If the input is malformed.
-pub fn if_known<'de, D: serde::Deserializer<'de>, T: serde::de::DeserializeOwned + Default>(
-    deserializer: D,
-) -> Result<T, D::Error> {
-    serde::Deserialize::deserialize(deserializer).map(|word| serde_json::from_value(word).unwrap_or_default())
-}

@@ -37,7 +37,7 @@ pub struct ChannelsView {
 pub struct ChannelRow {
     pub product: Product,
     pub channel: Channel,
-    /// The newest offer.
+    /// The newest offer, in the fields that responses have had since 0.1.0.
     #[serde(flatten)]
     pub pointer: ReleasePointer,
     /// The channel's signed policy. Fields that have their default value are left out of the JSON.
@@ -49,7 +49,8 @@ pub struct ChannelRow {
     pub floor: Option<Version>,
     /// Counts of the install outcomes that nodes have reported. `None` unless the responding node is a seed.
     pub outcomes: Option<InstallTally>,
-    /// The health of the channel, and each offer with its stages. `None` in the response to a change.
+    /// The health of the channel, and each offer with its stages. `None` in the response to a change, and from a node
+    /// with 0.1.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<RolloutSummary>,
 }

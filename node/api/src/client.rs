@@ -12,8 +12,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use updraft_platform::{access, local};
 
-use super::messages::{ErrorBody, ErrorCode, ResponseLine};
-use super::operations::{ApiRequest, Operation};
+use super::messages::{ApiRequest, ErrorBody, ErrorCode, ResponseLine};
 use super::{MAX_REPLY_BYTES, routes, server};
 
 /// Time without a response line after which the client considers the node hung. Equals three heartbeat intervals.
@@ -106,15 +105,6 @@ impl ApiClient {
                 Err(ClientError::Refused(ErrorBody::new(ErrorCode::Error, format!("{path}: {error}"))))
             }
         }
-    }
-
-    /// Runs an operation, and waits for its response.
-    ///
-    /// # Errors
-    ///
-    /// Fails like [`Self::send`] and [`ResponseStream::finish`].
-    pub fn call<O: Operation>(self, operation: O) -> Result<O::Response, ClientError> {
-        self.send(&operation.into())?.finish()
     }
 
     /// Sends a request.
@@ -227,7 +217,6 @@ mod tests {
     use serde::de::IgnoredAny;
 
     use super::*;
-    use crate::requests::PeersRequest;
 
     #[test]
     fn without_a_node_the_error_names_the_socket() {
@@ -242,7 +231,7 @@ mod tests {
         let listener = local::bind(dir.path()).expect("binds");
         let client = ApiClient::connect(dir.path()).expect("connects");
         let (mut server, _) = listener.accept().expect("accepts");
-        let conversation = client.send(&ApiRequest::Peers(PeersRequest {})).expect("sends");
+        let conversation = client.send(&ApiRequest::Peers {}).expect("sends");
         server.write_all(text).expect("writes");
         drop(server);
         conversation.finish()

@@ -1,7 +1,10 @@
 //! Errors of the local API: an error code, a message, and an HTTP status.
 
-use axum::http::StatusCode;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
+
+use super::messages::ResponseLine;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
@@ -69,5 +72,12 @@ impl From<ErrorBody> for ApiRejection {
             | ErrorCode::RolledBack => StatusCode::CONFLICT,
         };
         Self { status, error }
+    }
+}
+
+impl IntoResponse for ApiRejection {
+    fn into_response(self) -> Response {
+        let body = ResponseLine::<()>::Error(self.error).encode();
+        (self.status, [(header::CONTENT_TYPE, "application/json")], body).into_response()
     }
 }

@@ -1,10 +1,14 @@
 //! The part of `status` about seeds that share a bucket.
 
 use serde::{Deserialize, Serialize};
+use updraft_config::NodeConfig;
 use updraft_engine::failover::WatchedSeed;
+use updraft_engine::io::Now;
+use updraft_protocol::digest::Digest;
 use updraft_protocol::time::UtcTime;
 
-use super::conditions::{Condition, ConditionKind};
+use super::traffic::{LifetimeView, LimitsView, TrafficView};
+use super::views::{MemberRole, ReachabilityView, RepositoryView, Schema, StatusView};
 
 /// A seed's role among the seeds that share a bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,19 +50,54 @@ pub struct FailoverView {
 }
 
 impl FailoverView {
-    /// The conditions of the bucket, and of the other seeds.
-    pub fn conditions(&self) -> Vec<Condition> {
-        let mut found = Vec::new();
-        if let Some(error) = &self.bucket_error {
-            found.push(
-                ConditionKind::BucketUnusable.problem(format!("this {} cannot use its bucket: {error}", self.role)),
-            );
+    /// Describes each other seed whose heartbeats have stopped.
+    pub fn silences(&self) -> impl Iterator<Item = String> {
+        let silent = self.others.iter().filter(|seed| seed.silent);
+        silent.map(|seed| self.role.other().silence_text(&seed.name, seed.heard_at))
+    }
+}
+
+impl StatusView {
+    pub fn is_standby(&self) -> bool {
+        self.failover.as_ref().is_some_and(|failover| failover.role == FailoverRole::Standby)
+    }
+
+    /// The status of a standby, which has no identity, no network and no metadata. It has all fields nevertheless, so
+    /// that clients need no second format.
+    pub fn of_standby(config: &NodeConfig, repository: Digest, now: Now, failover: FailoverView) -> Self {
+        Self {
+            schema: Schema,
+            role: config.role,
+            standing: MemberRole::Seed,
+            refused: None,
+            second_seed: None,
+            peer_id: String::new(),
+            name: config.settings.name.clone(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            uptime_ms: now.mono_ms,
+            listen: Vec::new(),
+            http: None,
+            connected_peers: 0,
+            reachability: ReachabilityView::default(),
+            repository: RepositoryView {
+                id: repository,
+                fingerprint: String::new(),
+                root_version: 0,
+                admits_guests: false,
+                head: None,
+                equivocations: Vec::new(),
+            },
+            subscriptions: Vec::new(),
+            transfer: TrafficView::default(),
+            lifetime: LifetimeView::new(now.wall),
+            warnings: failover.bucket_error.iter().cloned().chain(failover.silences()).collect(),
+            clock: None,
+            signing: None,
+            limits: LimitsView::default(),
+            disk: None,
+            artifacts: Vec::new(),
+            web_seeds: Vec::new(),
+            failover: Some(failover),
         }
-        for seed in self.others.iter().filter(|seed| seed.silent) {
-            let message = self.role.other().silence_text(&seed.name, seed.heard_at);
-            let hint = "docs/how-to/replace-a-seed.md says how to fail over, and how to retire a standby";
-            found.push(ConditionKind::SeedSilent.problem(message).with_subject(&seed.name).with_hint(hint));
-        }
-        found
     }
 }

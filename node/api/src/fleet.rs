@@ -7,16 +7,16 @@ use clap::{Args, ValueEnum};
 use semver::Version;
 use serde::de::value::{Error, StrDeserializer};
 use serde::de::{DeserializeOwned, IntoDeserializer as _};
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 use updraft_config::NodeRole;
 pub use updraft_engine::fleet::machine_status::MachineState;
 pub use updraft_engine::fleet::machine_status::MachineStatus;
 pub use updraft_engine::install::plan::{GateName, OpenedBy};
+use updraft_protocol::members::TicketClaims;
 use updraft_protocol::names::{Channel, Platform, Product};
 use updraft_protocol::node_status::{Label, Labels};
 use updraft_protocol::outcome::{HealthFault, InstallReport, InstallResult};
 use updraft_protocol::peer::PeerId;
-use updraft_protocol::text::if_known;
 use updraft_protocol::time::UtcTime;
 
 use super::views::Schema;
@@ -82,6 +82,21 @@ pub struct FleetRequest {
     #[arg(long, value_name = "GATE", value_parser = parse_variant::<GateName>)]
     #[serde(default)]
     pub gate: Option<GateName>,
+    /// The ticket of a remote operator, who sees only its products and channels.
+    #[arg(skip)]
+    #[serde(skip)]
+    pub scope: Option<Box<TicketClaims>>,
+}
+
+impl FleetRequest {
+    pub fn may_see(&self, product: &Product, channel: &Channel) -> bool {
+        self.scope.as_ref().is_none_or(|claims| claims.covers_channel(product, channel))
+    }
+
+    /// Whether the requester may not see all products.
+    pub fn is_scoped(&self) -> bool {
+        self.scope.as_ref().is_some_and(|claims| !claims.products.is_empty())
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum, Serialize, Deserialize)]
@@ -121,21 +136,10 @@ pub struct FleetView {
     /// The number of nodes that match the query. The field `nodes` holds one page of the matches.
     pub nodes_matching: u64,
     /// The number of nodes in each state. Each node counts once.
-    #[serde(deserialize_with = "count_by_known_state")]
     pub states: BTreeMap<MachineState, u64>,
     pub channels: Vec<FleetChannel>,
     pub paused: Vec<PausedRow>,
     pub nodes: Vec<FleetNode>,
-}
-
-/// Deserialises counts by state. A state of a newer seed counts as the default state.
-fn count_by_known_state<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<MachineState, u64>, D::Error> {
-    let mut counts = BTreeMap::new();
-    for (word, count) in BTreeMap::<String, u64>::deserialize(deserializer)? {
-        let sum: &mut u64 = counts.entry(parse_variant(&word).unwrap_or_default()).or_default();
-        *sum = sum.saturating_add(count);
-    }
-    Ok(counts)
 }
 
 /// Summary of the nodes that follow one channel.
@@ -159,9 +163,7 @@ pub struct FleetChannel {
 pub struct CountRow {
     /// The version that the counted nodes run. `None` if they run no version that the seed knows.
     pub version: Option<Version>,
-    #[serde(deserialize_with = "if_known")]
     pub state: MachineState,
-    #[serde(default, deserialize_with = "if_known")]
     pub gate: Option<GateName>,
     pub nodes: u64,
 }
@@ -170,9 +172,7 @@ pub struct CountRow {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ReasonRow {
-    #[serde(deserialize_with = "if_known")]
     pub state: MachineState,
-    #[serde(default, deserialize_with = "if_known")]
     pub gate: Option<GateName>,
     /// The reason that the nodes of the group report. `None` unless all report the same reason.
     pub reason: Option<String>,
@@ -204,7 +204,7 @@ pub struct FleetNode {
     pub labels: Labels,
     /// The version of Updraft that the node runs.
     pub agent: Option<Label>,
-    /// The node's operating system and processor; `None` until it has reported them.
+    /// The node's operating system and processor; `None` for a node with 0.1.0.
     #[serde(default)]
     pub platform: Option<Platform>,
     /// The IP address from which the node connected last.
@@ -218,7 +218,6 @@ pub struct FleetNode {
     pub first_seen: UtcTime,
     pub last_seen: UtcTime,
     /// The most urgent state among the node's products. `None` if nothing is installed.
-    #[serde(default, deserialize_with = "if_known")]
     pub state: Option<MachineState>,
     /// The time since which the node has a vote in halting a rollout: its failure reports count towards an automatic
     /// halt. `None` if it installs nothing.
@@ -248,18 +247,6 @@ pub struct FleetProduct {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn words_of_a_newer_seed_are_read() {
-        let mut fleet = serde_json::json!(crate::test_util::sample_fleet());
-        fleet["states"] = serde_json::json!({"behind": 1, "dreaming": 2});
-        for field in ["state", "gate", "opened_by"] {
-            fleet["nodes"][0]["products"][0][field] = "dreaming".into();
-        }
-        let fleet: FleetView = serde_json::from_value(fleet).expect("readable");
-        assert_eq!(fleet.states, BTreeMap::from([(MachineState::Behind, 3)]));
-        assert_eq!(fleet.nodes[0].products[0].now.gate, None);
-    }
 
     #[test]
     fn the_error_for_an_unknown_state_lists_the_valid_ones() {

@@ -6,7 +6,22 @@ use serde::{Deserialize, Serialize};
 use updraft_protocol::digest::Digest;
 use updraft_protocol::names::{Platform, Product};
 
-use super::views::{DiskView, Schema};
+use super::views::Schema;
+
+/// The node's disk usage by category.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct DiskView {
+    pub artifacts_bytes: u64,
+    /// Bytes used by unpacked releases.
+    pub releases_bytes: u64,
+    /// Bytes used by `kept/`, which preserves the files that programs or people added to releases that are now removed.
+    pub kept_bytes: u64,
+    /// Bytes used by files that are being written, and by leftovers of interrupted steps.
+    pub unfinished_bytes: u64,
+    /// Bytes used by the database, signed metadata and keys.
+    pub other_bytes: u64,
+}
 
 /// Response to `updraft gc`: the artifacts and unpacked releases that were removed or retained.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,19 +9,15 @@
 
 pub mod channels;
 pub mod client;
-pub mod conditions;
 mod error;
 pub mod failover;
 pub mod fleet;
 pub mod gc;
 pub mod members;
 pub mod messages;
-pub mod operations;
-pub mod permission;
 pub mod publish_request;
 pub mod register;
 pub mod reply;
-pub mod requests;
 pub mod results;
 pub mod routes;
 pub mod server;
@@ -35,7 +31,7 @@ mod tests;
 
 use std::fs::File;
 
-use operations::ApiRequest;
+use messages::ApiRequest;
 use reply::ReplySender;
 use updraft_engine::io::Actor;
 use updraft_protocol::key::SharedSigner;

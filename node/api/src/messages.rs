@@ -1,14 +1,228 @@
-//! The lines of a streamed response.
+//! The requests of the local API, and the lines of a streamed response.
 //!
-//! Scripts use this JSON, so names and units do not change. Responses may gain fields.
+//! Scripts use this JSON, so names and units do not change. A node rejects a request with an unknown field, because
+//! handling half of a request may do harm. Responses may gain fields.
 
+use std::path::PathBuf;
+
+use clap::Args;
+use semver::Version;
 use serde::{Deserialize, Serialize};
-use updraft_protocol::names::Product;
+use updraft_protocol::names::{Channel, Platform, Product, optional_version_from_json, parse_version};
 use updraft_protocol::time::UtcTime;
 
+use super::channels::{ChannelChangeView, ChannelRequest, ChannelsView};
 pub use super::error::ErrorBody;
 pub use super::error::ErrorCode;
+use super::fleet::{FleetRequest, FleetView};
+use super::gc::GcView;
+use super::members::{AdmitRequest, GuestsRequest, RevokeRequest, TicketChangeRequest, TicketRequest, TokenRequest};
+use super::register::{AdmitView, MachineChange, MachineChangeView, TicketsView};
+use super::results::{
+    ApplyView, FetchView, GuestsView, HoldView, InstallView, PublishView, RetireView, RevokeView, TestAlarmView,
+    TicketView, TokenView, VerifyView,
+};
+use super::views::{HistoryView, PeersView, ReleasesView, StatusView};
 pub use crate::publish_request::PublishRequest;
+
+/// The requests of the API. The comments go into `docs/schemas/openapi.json`; each ends with the response.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum ApiRequest {
+    /// Queries the node's status. Returns `ApiResponse::Status`.
+    Status {
+        #[serde(default)]
+        explain: bool,
+    },
+    /// Lists connected and banned peers. Returns `ApiResponse::Peers`.
+    Peers {},
+    /// Lists the known releases. Returns `ApiResponse::Releases`.
+    Releases {
+        #[serde(default)]
+        product: Option<Product>,
+    },
+    /// Fetches and verifies an artifact without installing it. Returns `ApiResponse::Fetch`.
+    Fetch {
+        product: Product,
+        /// The version to fetch. Defaults to the version that the node would install.
+        #[serde(default, deserialize_with = "optional_version_from_json")]
+        version: Option<Version>,
+        /// The platform of the build to fetch. Defaults to the node's own platform.
+        #[serde(default)]
+        platform: Option<Platform>,
+        /// Path to which the artifact is copied. The artifact also stays in the node's store.
+        #[serde(default)]
+        output: Option<PathBuf>,
+    },
+    /// Installs a release. Returns `ApiResponse::Install`.
+    Install {
+        product: Product,
+        /// The version to install. Defaults to the version that the channel offers.
+        #[serde(default, deserialize_with = "optional_version_from_json")]
+        version: Option<Version>,
+        /// Install without waiting for the staged rollout, maintenance windows, the pre-install hook or a turn in a
+        /// rolling update. Whatever this flag says, an install request ends a quarantine, and a hold on the requested
+        /// version.
+        #[serde(default)]
+        now: bool,
+    },
+    /// Rolls back to a release that is still on the disk. Returns `ApiResponse::Install`.
+    Rollback {
+        product: Product,
+        /// The channel whose install is rolled back. Needed if the machine follows several channels of the product.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        channel: Option<Channel>,
+        /// The version to roll back to. Defaults to the previous version.
+        #[serde(default, deserialize_with = "optional_version_from_json")]
+        to: Option<Version>,
+        /// Put a hold on the version that is rolled back, so that it is not installed again.
+        #[serde(default = "yes")]
+        hold: bool,
+        /// Accept a release that is yanked or below the security floor.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        force: bool,
+    },
+    /// Blocks installs of one version, or of every update. Returns `ApiResponse::Hold`.
+    Hold {
+        product: Product,
+        /// The version to hold. `None` blocks every update.
+        #[serde(default, deserialize_with = "optional_version_from_json")]
+        version: Option<Version>,
+        /// The operator's reason for the hold, at most `MAX_REASON_BYTES` long.
+        reason: String,
+    },
+    /// Removes the hold on one version, or all holds of a product. Returns `ApiResponse::Hold`.
+    Unhold {
+        product: Product,
+        /// The version whose hold is removed. `None` removes all holds.
+        #[serde(default, deserialize_with = "optional_version_from_json")]
+        version: Option<Version>,
+    },
+    /// Queries the node's history. Returns `ApiResponse::History`.
+    History {
+        #[serde(default)]
+        product: Option<Product>,
+        /// Maximum number of entries. The newest come first.
+        limit: u32,
+        /// Only the entries that name an actor.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        audit: bool,
+    },
+    /// Streams events. With `follow`, the stream does not end. Returns `ApiResponse::Done`.
+    Events {
+        #[serde(default)]
+        follow: bool,
+        /// Start after the event with this number. None: start with the oldest that the node remembers.
+        #[serde(default)]
+        since: Option<u64>,
+    },
+    /// Creates a join ticket. Returns `ApiResponse::Ticket`.
+    Ticket(TicketRequest),
+    /// Lists the tickets and tokens. Only on a seed. Returns `ApiResponse::Tickets`.
+    Tickets {
+        /// The number of entries to skip, for pagination.
+        #[serde(default)]
+        offset: usize,
+    },
+    /// Changes the terms of a ticket. Only on a seed. Returns `ApiResponse::Tickets`.
+    ChangeTicket(TicketChangeRequest),
+    /// Admits refused machines, or lists them. Only on a seed. Returns `ApiResponse::Admit`.
+    Admit(AdmitRequest),
+    /// Renames, labels, holds or releases one machine, or lets it retry. Only on a seed. Returns
+    /// `ApiResponse::MachineChange`.
+    ChangeMachine {
+        /// The machine: its peer id, the last characters of that id, or its name.
+        node: String,
+        change: MachineChange,
+    },
+    /// Revokes machines and tickets. Needs a seed, or a key of the role `members`. Returns `ApiResponse::Revoke`.
+    Revoke(RevokeRequest),
+    /// Creates a token. Only on a seed. Returns `ApiResponse::Token`.
+    Token(TokenRequest),
+    /// Sets whether everybody may fetch, without a ticket. Only on a seed. Returns `ApiResponse::Guests`.
+    Guests(GuestsRequest),
+    /// Lifts the ban of a peer. Returns `ApiResponse::Peers`.
+    Unban { peer: String },
+    /// Tells the node to trust its clock, even though signed metadata is dated later than the clock shows. Returns
+    /// `ApiResponse::Status`.
+    TrustClock {},
+    /// Confirms to a seed that was restored from a backup that no newer metadata was signed since. Returns
+    /// `ApiResponse::Status`.
+    TrustMetadata {},
+    /// Sends a test alarm to each `[[notify]]` target in the configuration. Returns `ApiResponse::TestAlarm`.
+    TestAlarm {},
+    /// Removes releases that are not needed. Returns `ApiResponse::Gc`.
+    Gc {
+        /// Only report what would be removed.
+        #[serde(default)]
+        dry_run: bool,
+    },
+    /// Verifies every file of an installed release. Returns `ApiResponse::Verify`.
+    Verify { product: Product },
+    /// Signs a release with the publisher's key and submits it to the seed. Works on any node. Returns
+    /// `ApiResponse::Publish`.
+    Publish(Box<PublishRequest>),
+    /// Lists channel policies. Returns `ApiResponse::Channels`.
+    Channels {
+        #[serde(default)]
+        product: Option<Product>,
+        #[serde(default)]
+        channel: Option<Channel>,
+    },
+    /// Changes a channel's policy. Only on a seed. Returns `ApiResponse::ChannelChange`.
+    ChangeChannel(Box<ChannelRequest>),
+    /// Removes old releases from a product's list, and signs the list for another year. Returns `ApiResponse::Retire`.
+    Retire(RetireRequest),
+    /// Queries the status that nodes have reported. Only on a seed. Returns `ApiResponse::Fleet`.
+    Fleet(FleetRequest),
+    /// Removes a node that no longer exists from the inventory. Only on a seed. Returns `ApiResponse::Fleet`.
+    ForgetNode {
+        /// The node to remove: its peer id, the last characters of that id, or its name.
+        node: String,
+    },
+    /// Ends a machine's turn in a rolling update, so that others can install. Only on a seed. Returns
+    /// `ApiResponse::Fleet`.
+    EndTurn {
+        /// The machine whose turn ends: its peer id, the last characters of that id, or its name.
+        node: String,
+    },
+    /// Applies metadata that the holders of offline keys have signed. Only on a seed. Returns `ApiResponse::Apply`.
+    Apply { path: PathBuf },
+}
+
+/// Maximum length of the reason that an operator gives for a hold, in bytes. Keeps status responses small.
+pub const MAX_REASON_BYTES: usize = 512;
+
+fn yes() -> bool {
+    true
+}
+
+/// A request to retire releases. The field comments are the help of `updraft retire`.
+#[derive(Debug, Clone, PartialEq, Eq, Args, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub struct RetireRequest {
+    /// The product
+    #[arg(value_name = "PRODUCT")]
+    pub product: Product,
+    /// Retire only these versions
+    #[arg(value_name = "VERSION", value_parser = parse_version, conflicts_with = "keep")]
+    #[serde(default)]
+    pub versions: Vec<Version>,
+    /// Keep the newest N versions and those that a channel needs, and retire the rest [default: 20]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    #[serde(default)]
+    pub keep: Option<u32>,
+    /// Only show what would be removed
+    #[arg(long)]
+    #[serde(default)]
+    pub dry_run: bool,
+    /// The publisher's key, or a directory with it [default: the keys in the data directory]
+    #[arg(long, visible_alias = "keys", value_name = "FILE|DIR")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<PathBuf>,
+}
 
 /// A line of a streamed response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,6 +256,38 @@ impl<R: Serialize> ResponseLine<R> {
     pub fn encode(&self) -> Vec<u8> {
         to_json(self).or_else(|error| to_json(&ResponseLine::<()>::Error(error))).unwrap_or_default()
     }
+}
+
+/// The response to a successful request.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(untagged)]
+pub enum ApiResponse {
+    Status(Box<StatusView>),
+    Peers(PeersView),
+    Releases(ReleasesView),
+    Fetch(FetchView),
+    Install(InstallView),
+    Hold(HoldView),
+    History(HistoryView),
+    Ticket(TicketView),
+    Tickets(TicketsView),
+    Admit(AdmitView),
+    MachineChange(MachineChangeView),
+    Revoke(RevokeView),
+    Token(TokenView),
+    Guests(GuestsView),
+    Publish(PublishView),
+    Apply(ApplyView),
+    Gc(GcView),
+    Verify(VerifyView),
+    Channels(ChannelsView),
+    ChannelChange(Box<ChannelChangeView>),
+    Fleet(FleetView),
+    Retire(RetireView),
+    TestAlarm(TestAlarmView),
+    /// The request succeeded and has no data to return.
+    Done {},
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -129,7 +375,7 @@ mod tests {
     fn a_response_that_json_cannot_carry_becomes_an_error() {
         use std::ffi::OsStr;
         use std::os::unix::ffi::OsStrExt as _;
-        let path = std::path::PathBuf::from(OsStr::from_bytes(b"/\xff"));
+        let path = PathBuf::from(OsStr::from_bytes(b"/\xff"));
         let line = String::from_utf8(ResponseLine::Result(path).encode()).expect("UTF-8");
         assert!(line.starts_with(r#"{"error":{"code":"error""#), "{line}");
     }

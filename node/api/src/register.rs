@@ -9,7 +9,6 @@ use updraft_protocol::members::{Refusal, TicketRole};
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::node_status::{Label, Labels};
 use updraft_protocol::peer::PeerId;
-use updraft_protocol::text::if_known;
 use updraft_protocol::time::UtcTime;
 
 use super::views::Schema;
@@ -32,7 +31,6 @@ pub struct TicketRow {
     pub state: TicketState,
     /// All limits as one text.
     pub terms: String,
-    #[serde(deserialize_with = "if_known")]
     pub role: TicketRole,
     /// The products that the ticket is for; empty for all.
     pub products: BTreeSet<Product>,

@@ -12,8 +12,7 @@ use updraft_engine::io::eviction;
 use updraft_platform::lock::lock;
 
 use super::MAX_QUEUED_EVENTS;
-use super::messages::{ErrorBody, ErrorCode, EventView, RequestProgress, ResponseLine};
-use super::operations::ApiResponse;
+use super::messages::{ApiResponse, ErrorBody, ErrorCode, EventView, RequestProgress, ResponseLine};
 
 #[derive(Debug, Default)]
 struct ReplyQueue {
@@ -161,12 +160,12 @@ mod tests {
         let (sender, mut receiver) = channel();
         sender.progress(RequestProgress::local(ProgressPhase::Packing, 1, None));
         sender.progress(RequestProgress::local(ProgressPhase::Packing, 2, None));
-        sender.finish(Ok(ApiResponse::Events(Box::default())));
+        sender.finish(Ok(ApiResponse::Done {}));
         assert_eq!(
             receiver.next().await,
             Some(ResponseLine::Progress(RequestProgress::local(ProgressPhase::Packing, 2, None)))
         );
-        assert_eq!(receiver.next().await, Some(ResponseLine::Result(ApiResponse::Events(Box::default()))));
+        assert_eq!(receiver.next().await, Some(ResponseLine::Result(ApiResponse::Done {})));
         assert_eq!(receiver.next().await, None);
     }
 
@@ -184,11 +183,11 @@ mod tests {
     #[tokio::test]
     async fn only_the_first_result_counts_and_nothing_follows_it() {
         let (sender, mut receiver) = channel();
-        sender.finish(Ok(ApiResponse::Events(Box::default())));
+        sender.finish(Ok(ApiResponse::Done {}));
         sender.finish(Err(ErrorBody::new(ErrorCode::Error, "late")));
         sender.event(event(1));
         drop(sender);
-        assert_eq!(receiver.next().await, Some(ResponseLine::Result(ApiResponse::Events(Box::default()))));
+        assert_eq!(receiver.next().await, Some(ResponseLine::Result(ApiResponse::Done {})));
         assert_eq!(receiver.next().await, None);
     }
 

@@ -12,11 +12,6 @@ use updraft_protocol::tuf::RoleName;
 
 use super::views::Schema;
 
-/// The request succeeded and has no data to return.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-pub struct DoneView {}
-
 /// Response to `updraft fetch`: the artifact that was fetched.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]

@@ -10,7 +10,44 @@ use serde::de::{Deserializer, IntoDeserializer};
 use url::form_urlencoded;
 
 use super::error::ApiRejection;
-use super::operations::{ApiRequest, ROUTES, Route};
+use super::messages::ApiRequest;
+
+/// All routes of the local API, as pairs of an HTTP method and the name of an [`ApiRequest`]. Read-only requests use
+/// `GET`.
+pub const ROUTES: [(&str, &str); 32] = [
+    ("GET", "status"),
+    ("GET", "peers"),
+    ("GET", "releases"),
+    ("GET", "history"),
+    ("GET", "events"),
+    ("GET", "channels"),
+    ("GET", "fleet"),
+    ("GET", "tickets"),
+    ("POST", "fetch"),
+    ("POST", "install"),
+    ("POST", "rollback"),
+    ("POST", "hold"),
+    ("POST", "unhold"),
+    ("POST", "verify"),
+    ("POST", "gc"),
+    ("POST", "unban"),
+    ("POST", "ticket"),
+    ("POST", "token"),
+    ("POST", "revoke"),
+    ("POST", "guests"),
+    ("POST", "trust_clock"),
+    ("POST", "trust_metadata"),
+    ("POST", "test_alarm"),
+    ("POST", "publish"),
+    ("POST", "change_channel"),
+    ("POST", "retire"),
+    ("POST", "apply"),
+    ("POST", "forget_node"),
+    ("POST", "end_turn"),
+    ("POST", "change_ticket"),
+    ("POST", "admit"),
+    ("POST", "change_machine"),
+];
 
 /// The path prefix before the name of a request.
 const PREFIX: &str = "/v1/";
@@ -39,10 +76,8 @@ pub(super) const PROXY_USER_HEADER: &str = "updraft-proxy-user";
 /// Status 404 for an unknown path, 405 for the wrong method, and 400 for invalid fields.
 pub fn decode(method: &str, target: &str, body: &[u8]) -> Result<ApiRequest, ApiRejection> {
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
-    let Some(Route { method: expected, name }) =
-        ROUTES.iter().find(|route| path.strip_prefix(PREFIX) == Some(route.name))
-    else {
-        let names = ROUTES.iter().map(|route| route.name).collect::<Vec<_>>().join(", ");
+    let Some((expected, name)) = ROUTES.iter().find(|route| path.strip_prefix(PREFIX) == Some(route.1)) else {
+        let names = ROUTES.map(|(_, name)| name).join(", ");
         let message = format!("the node has no {path}; after {PREFIX} it knows: {names}");
         return Err(ApiRejection::usage(StatusCode::NOT_FOUND, message));
     };
@@ -89,10 +124,10 @@ fn decode_fields<'de, D: Deserializer<'de>>(name: &str, fields: D) -> Result<Api
 /// Fails if a path in the request is not UTF-8.
 pub fn encode(request: &ApiRequest) -> Result<String, serde_json::Error> {
     let named = serde_json::to_value(request)?;
-    let name = request.route().name;
-    let fields = &named[name];
+    let named = named.as_object().and_then(|named| named.iter().next());
+    let (name, fields) = named.expect("an enum is written as an object with one key");
     let headers = format!("HTTP/1.0\r\nHost: updraft\r\nAccept: {NDJSON}\r\n");
-    if request.route().method != "GET" {
+    if !ROUTES.contains(&("GET", name.as_str())) {
         let body = fields.to_string();
         return Ok(format!("POST {PREFIX}{name} {headers}Content-Length: {}\r\n\r\n{body}", body.len()));
     }
@@ -112,7 +147,6 @@ pub(super) fn encode_file(path: &str) -> String {
 mod tests {
     use super::*;
     use crate::messages::PublishRequest;
-    use crate::requests::{GcRequest, StatusRequest};
     use crate::{MAX_NOTES_BYTES, MAX_REQUEST_BYTES};
 
     fn refusal(method: &str, target: &str, body: &str) -> (u16, String) {
@@ -145,13 +179,13 @@ mod tests {
 
     #[test]
     fn fields_may_be_left_out() {
-        assert_eq!(decode("GET", "/v1/status", b""), Ok(ApiRequest::Status(StatusRequest { explain: false })));
-        assert_eq!(decode("POST", "/v1/gc", b""), Ok(ApiRequest::Gc(GcRequest { dry_run: false })));
+        assert_eq!(decode("GET", "/v1/status", b""), Ok(ApiRequest::Status { explain: false }));
+        assert_eq!(decode("POST", "/v1/gc", b""), Ok(ApiRequest::Gc { dry_run: false }));
     }
 
     #[test]
     fn the_longest_notes_in_their_longest_encoding_fit_a_request() {
-        let request = ApiRequest::Publish(PublishRequest {
+        let request = ApiRequest::Publish(Box::new(PublishRequest {
             notes: Some("\u{1}".repeat(MAX_NOTES_BYTES)),
             ..PublishRequest::new(
                 "/x".repeat(2000).into(),
@@ -159,7 +193,7 @@ mod tests {
                 semver::Version::new(1, 0, 0),
                 9,
             )
-        });
+        }));
         let text = encode(&request).expect("serializable");
         let (_, body) = text.split_once("\r\n\r\n").expect("a body");
         assert!(body.len() <= MAX_REQUEST_BYTES);

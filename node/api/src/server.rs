@@ -3,7 +3,6 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +11,7 @@ use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::http::uri::PathAndQuery;
 use axum::http::{HeaderMap, StatusCode, header};
-use axum::response::{IntoResponse, Response};
+use axum::response::{IntoResponse as _, Response};
 use futures::stream::{self, Stream, StreamExt as _};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -21,17 +20,18 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use percent_encoding::percent_decode;
 use tokio::sync::mpsc::{self, error::SendTimeoutError};
-use tokio::time::{Interval, interval, timeout};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 use updraft_engine::io::Actor;
-use updraft_http::connections::{ConnectionSlot, ConnectionTable, Listener, StallGuard};
+use updraft_http::connections::{ConnectionSlot, ConnectionTable, StallGuard};
 use updraft_platform::access;
 use updraft_platform::local::{self, ControlListener, FileStream, ReceivedFiles};
+use updraft_platform::tasks::spawn;
 use updraft_protocol::text::is_printable;
 
 use super::error::ApiRejection;
-use super::messages::{ErrorBody, ErrorCode, ResponseLine, to_json};
-use super::operations::{ApiRequest, ApiResponse};
+use super::messages::{self, ApiRequest, ErrorBody, ErrorCode, ResponseLine, to_json};
 use super::reply::{self, ReplyReceiver};
 use super::routes::{self, NDJSON};
 use super::{ApiCall, MAX_CLIENTS, MAX_REQUEST_BYTES};
@@ -52,6 +52,9 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 /// Timeout for telling a client why the node closes its connection.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Wait after a failed accept, so that a lack of descriptors does not become a busy loop.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+
 /// Interval between checks that the socket file still exists.
 const SOCKET_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -71,10 +74,7 @@ pub enum BindError {
 
 /// A bound control socket that does not accept connections yet.
 #[derive(Debug)]
-pub struct ApiServer {
-    listener: ControlListener,
-    socket_check: Interval,
-}
+pub struct ApiServer(ControlListener);
 
 impl ApiServer {
     /// Binds `<data_dir>/control.sock`. The caller holds the data directory's lock, or is a standby that has just
@@ -87,54 +87,50 @@ impl ApiServer {
     /// If the socket cannot be created.
     pub fn bind(data_dir: &Path) -> Result<Self, BindError> {
         let failed = |source| BindError::Io { socket: local::socket_path(data_dir), source };
-        let listener = ControlListener::bind(data_dir).map_err(failed)?;
-        Ok(Self { listener, socket_check: interval(SOCKET_CHECK_INTERVAL) })
+        ControlListener::bind(data_dir).map(Self).map_err(failed)
     }
 
     /// Serves clients until `shutdown`, then removes the socket. API requests are sent to `calls`. The router
     /// `repository` handles requests for files of the repository.
-    pub async fn run(self, calls: mpsc::Sender<ApiCall>, repository: Router, shutdown: CancellationToken) {
-        let serve = |stream: FileStream, _, slot| {
-            let connection = ApiConnection {
-                calls: calls.clone(),
-                repository: repository.clone(),
-                files: stream.files.clone(),
-                user: stream.peer_user(),
-                slot: Arc::new(slot),
-                shutdown: shutdown.clone(),
-            };
-            connection.serve(stream)
-        };
-        let clients = ConnectionTable::new(MAX_CLIENTS).accept(self, &shutdown, serve).await;
-        clients.wait().await;
-    }
-
-    fn restore_socket(&mut self) {
-        match self.listener.restore() {
-            Ok(false) => {}
-            Ok(true) => tracing::warn!("the control socket was removed; it has been recreated"),
-            Err(error) => {
-                tracing::warn!(%error, "the control socket was removed, and cannot be recreated");
-                self.socket_check.reset_after(REBIND_BACKOFF);
-            }
-        }
-    }
-}
-
-impl Listener for ApiServer {
-    type Stream = FileStream;
-
-    async fn next_connection(&mut self) -> io::Result<(FileStream, Option<IpAddr>)> {
+    pub async fn run(mut self, calls: mpsc::Sender<ApiCall>, repository: Router, shutdown: CancellationToken) {
+        let slots = ConnectionTable::new(MAX_CLIENTS);
+        let clients = TaskTracker::new();
+        let mut check = tokio::time::interval(SOCKET_CHECK_INTERVAL);
         loop {
-            tokio::select! {
-                accepted = self.listener.next_connection() => return accepted,
-                _ = self.socket_check.tick() => self.restore_socket(),
-            }
+            let stream = tokio::select! {
+                () = shutdown.cancelled() => break,
+                _ = check.tick() => {
+                    match self.0.restore() {
+                        Ok(false) => {}
+                        Ok(true) => tracing::warn!("the control socket was removed; it has been recreated"),
+                        Err(error) => {
+                            tracing::warn!(%error, "the control socket was removed, and cannot be recreated");
+                            check.reset_after(REBIND_BACKOFF);
+                        }
+                    }
+                    continue;
+                }
+                accepted = self.0.accept() => match accepted {
+                    Ok(stream) => stream,
+                    Err(error) => {
+                        tracing::warn!(%error, "cannot accept a control connection");
+                        tokio::time::sleep(ACCEPT_BACKOFF).await;
+                        continue;
+                    }
+                },
+            };
+            let calls = calls.clone();
+            let repository = repository.clone();
+            let shutdown = shutdown.clone();
+            let slot = Arc::new(slots.add(None));
+            let files = stream.files.clone();
+            let user = stream.peer_user();
+            let connection = ApiConnection { calls, repository, files, user, slot, shutdown };
+            spawn(clients.track_future(connection.serve(stream)));
         }
-    }
-
-    fn shut_down(self) {
-        self.listener.shut_down();
+        self.0.close();
+        clients.close();
+        clients.wait().await;
     }
 }
 
@@ -190,7 +186,7 @@ impl ApiConnection {
         let accepts_lines = request.headers().get(header::ACCEPT).is_some_and(|accepted| accepted == NDJSON);
         let actor = actor(self.user.as_deref(), request.headers());
         let request = read_request(request).await?;
-        let is_streamed = accepts_lines || matches!(request, ApiRequest::Events(_));
+        let is_streamed = accepts_lines || matches!(request, ApiRequest::Events { .. });
         let replies = self.call(request, actor).await?;
         let mut lines = Box::pin(self.lines(replies));
         if is_streamed {
@@ -223,7 +219,7 @@ impl ApiConnection {
     }
 
     /// Streams the lines of a response, up to its result.
-    fn lines(self, replies: ReplyReceiver) -> impl Stream<Item = ResponseLine<ApiResponse>> {
+    fn lines(self, replies: ReplyReceiver) -> impl Stream<Item = ResponseLine<messages::ApiResponse>> {
         stream::unfold(Some((self, replies)), |state| async move {
             let (connection, mut replies) = state?;
             let line = tokio::select! {
@@ -259,13 +255,6 @@ async fn read_request(request: hyper::Request<Incoming>) -> Result<ApiRequest, A
         ApiRejection::usage(StatusCode::PAYLOAD_TOO_LARGE, message)
     })?;
     routes::decode(head.method.as_str(), head.uri.path_and_query().map_or("", PathAndQuery::as_str), &body)
-}
-
-impl IntoResponse for ApiRejection {
-    fn into_response(self) -> Response {
-        let body = ResponseLine::<()>::Error(self.error).encode();
-        (self.status, [(header::CONTENT_TYPE, "application/json")], body).into_response()
-    }
 }
 
 fn stopping() -> ErrorBody {

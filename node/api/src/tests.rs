@@ -9,9 +9,8 @@ use serde_json::Value;
 
 use super::channels::ChannelRequest;
 use super::error::{ApiRejection, ErrorBody, ErrorCode};
-use super::messages::ResponseLine;
-use super::operations::ApiRequest;
-use super::operations::ROUTES;
+use super::messages::{ApiRequest, ResponseLine};
+use super::routes::ROUTES;
 use super::views::PeersView;
 
 mod schema;
@@ -53,7 +52,7 @@ fn shown<V: Serialize + DeserializeOwned>(heading: &str, number: usize) -> V {
 #[test]
 fn every_request_has_a_route() {
     let unknown = serde_json::from_str::<ApiRequest>(r#"{"-":{}}"#).expect_err("unknown").to_string();
-    assert_eq!(expected_names(&unknown), ROUTES.iter().map(|route| route.name).collect());
+    assert_eq!(expected_names(&unknown), ROUTES.iter().map(|(_, name)| *name).collect());
 }
 
 #[test]

@@ -5,12 +5,12 @@
 
 use std::path::PathBuf;
 
-use serde::de::Error as _;
+use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use updraft_config::{NodeConfig, NodeRole};
+use updraft_config::NodeRole;
 use updraft_engine::WebSeedView;
 pub use updraft_engine::io::InstallState;
-use updraft_engine::io::{HistoryRow, Now, PeerBan};
+use updraft_engine::io::{HistoryRow, PeerBan};
 pub use updraft_engine::peers::reachability::Reachability;
 use updraft_engine::transfer::fetch::LinkView;
 use updraft_protocol::digest::Digest;
@@ -20,11 +20,10 @@ pub use updraft_protocol::members::Refusal;
 use updraft_protocol::names::{Channel, Platform, Product};
 use updraft_protocol::node_status::Label;
 use updraft_protocol::peer::PeerId;
-use updraft_protocol::text::if_known;
 use updraft_protocol::time::UtcTime;
 
-use super::conditions::{Condition, ConditionKind};
-use super::failover::{FailoverRole, FailoverView};
+use super::failover::FailoverView;
+use super::gc::DiskView;
 use super::traffic::{ArtifactView, LifetimeView, LimitsView, TrafficView};
 
 /// The version of the JSON format. Serialises as 1, and fails to deserialise from any other value.
@@ -46,6 +45,12 @@ impl<'de> Deserialize<'de> for Schema {
             ))),
         }
     }
+}
+
+/// Deserialises an enum, and returns its default for an unknown variant. A node that updates itself may be newer than
+/// the packaged command that reads its response.
+fn if_known<'de, D: Deserializer<'de>, T: DeserializeOwned + Default>(deserializer: D) -> Result<T, D::Error> {
+    serde_json::Value::deserialize(deserializer).map(|word| serde_json::from_value(word).unwrap_or_default())
 }
 
 /// Response to `updraft status`: the overall state of a node.
@@ -75,10 +80,7 @@ pub struct StatusView {
     pub subscriptions: Vec<SubscriptionView>,
     pub transfer: TrafficView,
     pub lifetime: LifetimeView,
-    /// Problems that an operator should solve.
-    #[serde(default)]
-    pub conditions: Vec<Condition>,
-    /// The conditions as sentences, without those in `second_seed` and `repository.equivocations`.
+    /// Problems that an operator should solve, in sentences.
     pub warnings: Vec<String>,
     pub clock: Option<ClockView>,
     /// Whether the seed can sign metadata. `None` on a peer or a standby.
@@ -92,80 +94,6 @@ pub struct StatusView {
     pub web_seeds: Vec<WebSeedView>,
     /// The bucket, and the other seeds that share it. `None` on a peer, and on a seed without a bucket.
     pub failover: Option<FailoverView>,
-}
-
-impl StatusView {
-    pub fn is_standby(&self) -> bool {
-        self.failover.as_ref().is_some_and(|failover| failover.role == FailoverRole::Standby)
-    }
-
-    /// The status of a standby, which has no identity, no network and no metadata. It has all fields nevertheless, so
-    /// that clients need no second format.
-    pub fn of_standby(config: &NodeConfig, repository: Digest, now: Now, failover: FailoverView) -> Self {
-        let conditions = failover.conditions();
-        let mut status = Self {
-            schema: Schema,
-            role: config.startup.role,
-            standing: MemberRole::Seed,
-            refused: None,
-            second_seed: None,
-            peer_id: String::new(),
-            name: config.settings.name.clone(),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-            uptime_ms: now.mono_ms,
-            listen: Vec::new(),
-            http: None,
-            connected_peers: 0,
-            reachability: ReachabilityView::default(),
-            repository: RepositoryView {
-                id: repository,
-                fingerprint: String::new(),
-                root_version: 0,
-                admits_guests: false,
-                head: None,
-                equivocations: Vec::new(),
-            },
-            subscriptions: Vec::new(),
-            transfer: TrafficView::default(),
-            lifetime: LifetimeView::new(now.wall),
-            conditions: Vec::new(),
-            warnings: Vec::new(),
-            clock: None,
-            signing: None,
-            limits: LimitsView::default(),
-            disk: None,
-            artifacts: Vec::new(),
-            web_seeds: Vec::new(),
-            failover: Some(failover),
-        };
-        status.add_conditions(conditions);
-        status
-    }
-
-    /// Adds conditions, and their sentences to `warnings`.
-    pub fn add_conditions(&mut self, conditions: Vec<Condition>) {
-        for condition in conditions {
-            if !matches!(condition.kind, ConditionKind::SecondSeed | ConditionKind::Equivocation) {
-                self.warnings.push(condition.to_string());
-            }
-            self.conditions.push(condition);
-        }
-    }
-}
-
-/// The node's disk usage by category.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-pub struct DiskView {
-    pub artifacts_bytes: u64,
-    /// Bytes used by unpacked releases.
-    pub releases_bytes: u64,
-    /// Bytes used by `kept/`, which preserves the files that programs or people added to releases that are now removed.
-    pub kept_bytes: u64,
-    /// Bytes used by files that are being written, and by leftovers of interrupted steps.
-    pub unfinished_bytes: u64,
-    /// Bytes used by the database, signed metadata and keys.
-    pub other_bytes: u64,
 }
 
 /// The node's reachability for other peers (NAT traversal).
@@ -214,7 +142,6 @@ pub enum SigningState {
     Waiting,
     /// The seed refuses to sign until the operator acts: the clock is wrong, or the seed was restored from a backup and
     /// no peer has responded.
-    #[serde(other)]
     Refused,
 }
 

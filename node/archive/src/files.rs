@@ -15,9 +15,9 @@ use updraft_platform::file::{self, FileExt as _};
 use updraft_protocol::digest::Digest;
 use updraft_protocol::release::{ArtifactFormat, Release};
 
-use super::PatchError;
 use super::attributes::EntryAttributes;
 use super::entry::{EntryObject, RelPath, ValidEntry};
+use super::patch::PatchError;
 use super::record::{EntryList, to_tree_entry};
 use super::source::{ArtifactFile, BLOCK_BYTES, read_some};
 use super::staging::append;

@@ -17,8 +17,8 @@ use super::file_list::FileListHasher;
 use super::files::{for_each_block, read_entries};
 use super::hashing::BackgroundHasher;
 use super::lints::{TreeLints, read_head};
-use super::require_equal;
 use super::source::ArtifactFile;
+use super::unpack::require_equal;
 use super::walk::{EntrySink, walk};
 use super::{ArchiveError, ArchiveProgress, ArtifactInfo};
 

@@ -35,11 +35,9 @@ pub mod test_util;
 #[cfg(test)]
 mod tests;
 
-use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use updraft_delta::DeltaError;
 use updraft_platform::access;
 use updraft_protocol::manifest::{Manifest, ManifestError};
 use updraft_protocol::release::ReleaseContent;
@@ -54,7 +52,7 @@ pub use self::lints::{TreeLints, is_program};
 pub use self::pack::{DEFAULT_LEVEL, MAX_LEVEL};
 pub use self::pack::{MIN_LEVEL, PackOptions, pack};
 pub use self::patch::{ArtifactIndex, make_patch};
-pub use self::patch::{MadePatch, verify_patch};
+pub use self::patch::{MadePatch, PatchError, verify_patch};
 pub use self::patched::PatchFile;
 pub use self::patched::{apply_chain, repack, unpack_patched};
 pub use self::read_back::FileDigests;
@@ -194,28 +192,4 @@ impl ArchiveError {
     pub fn io(action: &'static str, path: impl Into<PathBuf>, cause: impl Into<io::Error>) -> Self {
         Self::Io { action, path: path.into(), cause: cause.into() }
     }
-}
-
-/// An error in making or applying a patch.
-#[derive(Debug, thiserror::Error)]
-pub enum PatchError {
-    /// An artifact cannot be read.
-    #[error(transparent)]
-    Archive(#[from] ArchiveError),
-    /// The patch cannot be made or applied.
-    #[error(transparent)]
-    Delta(#[from] DeltaError),
-    /// A patch cannot describe the new release.
-    #[error("it has {0}, which patches cannot describe")]
-    Unsupported(&'static str),
-    /// The disk lacks the space for the uncompressed data of a patch.
-    #[error("{} of temporary disk space are not free", updraft_protocol::units::bytes(*.0))]
-    TemporarySpace(u64),
-}
-
-fn require_equal<T: PartialEq + Display>(what: &'static str, expected: &T, found: &T) -> Result<(), ArchiveError> {
-    if expected == found {
-        return Ok(());
-    }
-    Err(ArchiveError::Mismatch { what, expected: expected.to_string(), found: found.to_string() })
 }

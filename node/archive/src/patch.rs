@@ -22,7 +22,6 @@ use updraft_platform::machine;
 use updraft_protocol::release::Release;
 
 use super::ArchiveError;
-use super::PatchError;
 use super::attributes::EntryAttributes;
 use super::entry::{EntryObject, ValidEntry};
 use super::files::{FileLocation, ReleaseFiles, for_each_block, read_entries};
@@ -39,6 +38,23 @@ const MAX_RECOMPRESSING_PERCENT: usize = 80;
 /// The search for compressed streams reads all changed files again. That is not worth it for a plain patch with less than
 /// one byte for this many of theirs.
 const NEGLIGIBLE_SHARE: u64 = 16_384;
+
+/// An error in making or applying a patch.
+#[derive(Debug, thiserror::Error)]
+pub enum PatchError {
+    /// An artifact cannot be read.
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
+    /// The patch cannot be made or applied.
+    #[error(transparent)]
+    Delta(#[from] DeltaError),
+    /// A patch cannot describe the new release.
+    #[error("it has {0}, which patches cannot describe")]
+    Unsupported(&'static str),
+    /// The disk lacks the space for the uncompressed data of a patch.
+    #[error("{} of temporary disk space are not free", updraft_protocol::units::bytes(*.0))]
+    TemporarySpace(u64),
+}
 
 /// A stored artifact with the hashes of its files, which are extracted when a patch needs them.
 pub struct ArtifactIndex {

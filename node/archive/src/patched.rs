@@ -12,11 +12,11 @@ use updraft_engine::io::PatchStep;
 use updraft_protocol::manifest::Manifest;
 
 use super::ArchiveError;
-use super::PatchError;
 use super::attributes::EntryAttributes;
 use super::entry::{EntryObject, EntryValidator, RelPath, ValidEntry};
 use super::files::{FileLocation, ReleaseFiles, for_each_block};
 use super::pack::{ArchiveWriter, ManifestWriter};
+use super::patch::PatchError;
 use super::source::decode_error;
 use super::staging::{StagingWriter, UnpackedTree, append};
 use super::unpack::require_content;

@@ -5,6 +5,7 @@
 //! caller removes. On success the tree is complete and on stable storage. Modes and times come from the archive, as
 //! [`attributes`](super::attributes) describes; the caller's user owns the files.
 
+use std::fmt::Display;
 use std::path::Path;
 
 use updraft_protocol::digest::Digest;
@@ -14,7 +15,6 @@ use super::ArchiveError;
 use super::entry::RelPath;
 use super::hashing::BackgroundHasher;
 use super::inspect::inspect;
-use super::require_equal;
 use super::source::ArtifactFile;
 use super::staging::{StagingWriter, UnpackedTree};
 use super::walk::walk;
@@ -84,4 +84,15 @@ pub(super) fn require_content(signed: &ReleaseContent, found: Digest) -> Result<
         Some(list) => require_equal("file list's sha256", list, &found),
         None => require_equal("content's sha256", &signed.sha256, &found),
     }
+}
+
+pub(super) fn require_equal<T: PartialEq + Display>(
+    what: &'static str,
+    expected: &T,
+    found: &T,
+) -> Result<(), ArchiveError> {
+    if expected == found {
+        return Ok(());
+    }
+    Err(ArchiveError::Mismatch { what, expected: expected.to_string(), found: found.to_string() })
 }

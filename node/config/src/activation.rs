@@ -13,10 +13,10 @@ use updraft_engine::io::{
 };
 use updraft_engine::publish::policy::ITSELF;
 use updraft_platform::service;
-use updraft_protocol::names::Product;
 use updraft_protocol::units::{duration_ms_text, duration_text};
 
 use super::PACKAGE_VERSION_ENV;
+use super::subscription::SubscriptionTable;
 use super::text::{DurationMs, text_values};
 
 /// The value of `restart` and `health.unit` that means the node itself.
@@ -248,21 +248,7 @@ impl HealthTable {
     }
 }
 
-/// The keys of a subscription that concern its activation.
-#[derive(Debug)]
-pub(super) struct ActivationKeys {
-    pub(super) restart: Option<UnitList>,
-    pub(super) reboot: bool,
-    pub(super) steps: Option<StepsTable>,
-    pub(super) activate: Option<CommandLine>,
-    pub(super) activate_timeout: Option<DurationMs>,
-    pub(super) health: Option<HealthTable>,
-    pub(super) ask: Option<HookTable>,
-    pub(super) max_attempts: Option<u32>,
-    pub(super) allow_setuid: Option<bool>,
-}
-
-fn start_method(table: &ActivationKeys) -> Result<Option<StartMethod>, String> {
+fn start_method(table: &SubscriptionTable) -> Result<Option<StartMethod>, String> {
     Ok(match (table.restart.clone(), table.activate.clone()) {
         (Some(_), Some(_)) => return Err("give either restart or activate, not both".to_owned()),
         (Some(_), None) if table.reboot => {
@@ -283,7 +269,7 @@ fn start_method(table: &ActivationKeys) -> Result<Option<StartMethod>, String> {
 }
 
 /// Validates a subscription's activation settings and fills in the defaults.
-pub(super) fn from_table(product: &Product, table: &ActivationKeys) -> Result<ActivationSettings, String> {
+pub(super) fn from_table(table: &SubscriptionTable) -> Result<ActivationSettings, String> {
     let starter = start_method(table)?;
     let default_ms = if table.reboot { DEFAULT_STEP_TIMEOUT_MS } else { DEFAULT_ACTIVATE_TIMEOUT_MS };
     let timeout_ms =
@@ -306,7 +292,7 @@ pub(super) fn from_table(product: &Product, table: &ActivationKeys) -> Result<Ac
             .to_owned());
     }
     let hook = table.ask.clone().map(HookTable::validate).transpose()?;
-    let is_itself = starter == Some(StartMethod::Node) && product.as_str() == ITSELF;
+    let is_itself = starter == Some(StartMethod::Node) && table.product.as_str() == ITSELF;
     let package_version =
         if is_itself { std::env::var(PACKAGE_VERSION_ENV).ok().and_then(|text| text.parse().ok()) } else { None };
     let activation = starter.map(|starter| Activation { starter, timeout_ms });
@@ -320,37 +306,6 @@ pub(super) fn from_table(product: &Product, table: &ActivationKeys) -> Result<Ac
         max_attempts,
         allow_setuid: table.allow_setuid.unwrap_or(false),
     })
-}
-
-/// The steps that may run beside the old release, although they need a stopped service.
-fn unprotected_steps(settings: &ActivationSettings) -> Vec<ReleaseStep> {
-    let Some(steps) = &settings.steps else { return Vec::new() };
-    if settings.capabilities().can_stop {
-        return Vec::new();
-    }
-    // With a unit, any release can bring such a step.
-    let may_run = |step: &ReleaseStep| steps.unit.is_some() || steps.commands.contains_key(step);
-    ReleaseStep::ALL.into_iter().filter(|step| step.needs_stopped_service()).filter(may_run).collect()
-}
-
-/// Warns of settings that promise more than the service manager can do. `subject` names their table.
-pub(super) fn warnings(subject: &str, settings: &ActivationSettings) -> Vec<String> {
-    let mut warnings = Vec::new();
-    if settings.health.is_some() && settings.activation.is_none() {
-        warnings.push(format!(
-            "{subject} has a health check, but neither `restart` nor `activate`: no update starts the new release, so \
-             the old process may answer the check"
-        ));
-    }
-    let steps: Vec<String> = unprotected_steps(settings).iter().map(|step| format!("`{step}`")).collect();
-    if !steps.is_empty() {
-        warnings.push(format!(
-            "{subject}: the node cannot stop the program, so it keeps running during {}; name its service in \
-             `restart`, or let the step stop it first",
-            steps.join(" and ")
-        ));
-    }
-    warnings
 }
 
 /// Converts activation settings to the keys and values of a `[[subscriptions]]` table. Empty if no setting is set.
@@ -467,22 +422,6 @@ mod tests {
     fn activation_of(keys: &str) -> ActivationSettings {
         let text = format!("[[subscriptions]]\nproduct = \"editor\"\ndirectory = \"/opt/editor\"\n{keys}\n");
         parse(&text).expect("valid").subscriptions.expect("one").remove(0).settings
-    }
-
-    #[test]
-    fn a_step_that_changes_data_needs_a_manager_that_can_stop() {
-        for (steps, expected) in [
-            ("before-start = ['a']", &[ReleaseStep::BeforeStart][..]),
-            ("on-rollback = ['a']", &[ReleaseStep::OnRollback]),
-            ("unit = 'a'", &[ReleaseStep::OnRollback, ReleaseStep::BeforeStart]),
-            ("before-stop = ['a'], health = ['a'], after-healthy = ['a']", &[]),
-        ] {
-            let unprotected = |start| unprotected_steps(&activation_of(&format!("{start}\nsteps = {{ {steps} }}")));
-            for start in ["activate = ['a']", "reboot = true", "restart = 'self'", ""] {
-                assert_eq!(unprotected(start), expected, "{start}, {steps}");
-            }
-            assert_eq!(unprotected("restart = 'a'"), [], "{steps}");
-        }
     }
 
     #[test]

@@ -13,7 +13,7 @@ use updraft_platform::service;
 use updraft_protocol::names::{Channel, Product};
 
 use super::check::check_additional;
-use super::{StartupConfig, SubscriptionConfig};
+use super::{NodeConfig, SubscriptionConfig};
 
 /// Placeholder for the name of the product.
 const PLACEHOLDER: &str = "{product}";
@@ -29,37 +29,19 @@ pub(super) const FORBIDDEN_KEYS: [&str; 4] = ["product", "channel", "serve", "ac
 /// The `[assigned]` table: the subscription template for assigned products.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Map<String, Value>")]
-pub struct AssignedTemplate {
-    /// The install directory, which has the placeholder.
-    directory: String,
-    /// The other keys, as they were written. They get their types once the placeholder is filled in, because a unit's
-    /// name or a URL is not valid before.
-    #[serde(flatten)]
-    keys: Map<String, Value>,
-}
-
-/// Replaces the placeholder in every text of `value`, however deep.
-fn fill_in(value: &mut Value, product: &Product) {
-    match value {
-        Value::String(text) => *text = text.replace(PLACEHOLDER, product.as_str()),
-        Value::Array(items) => items.iter_mut().for_each(|item| fill_in(item, product)),
-        Value::Object(table) => table.values_mut().for_each(|item| fill_in(item, product)),
-        Value::Null | Value::Bool(_) | Value::Number(_) => {}
-    }
-}
+pub struct AssignedTemplate(Map<String, Value>);
 
 impl TryFrom<Map<String, Value>> for AssignedTemplate {
     type Error = String;
 
-    fn try_from(mut keys: Map<String, Value>) -> Result<Self, String> {
+    fn try_from(keys: Map<String, Value>) -> Result<Self, String> {
         if let Some(key) = FORBIDDEN_KEYS.iter().find(|key| keys.contains_key(**key)) {
             return Err(format!(
                 "`{key}` cannot be set in [assigned]; give that product a [[subscriptions]] of its own"
             ));
         }
-        let directory = keys.remove("directory");
-        let directory = directory.as_ref().and_then(Value::as_str).unwrap_or_default().to_owned();
-        if !directory.contains(PLACEHOLDER) {
+        let text = |key: &str| keys.get(key).and_then(Value::as_str);
+        if !text("directory").is_some_and(|directory| directory.contains(PLACEHOLDER)) {
             return Err(format!(
                 "[assigned] needs a directory for each product: directory = \"{}\"",
                 service::APP_DIRECTORY
@@ -74,8 +56,9 @@ impl TryFrom<Map<String, Value>> for AssignedTemplate {
                 "the units in [assigned] must end in {SERVICE_SUFFIX}, so that no product can restart another service: restart = \"app{SERVICE_SUFFIX}\""
             ));
         }
-        let assigned = Self { directory, keys };
-        assigned.example()?;
+        let assigned = Self(keys);
+        let example = "app".parse::<Product>().map_err(|error| error.to_string())?;
+        assigned.subscription(&example, &Channel::stable())?;
         Ok(assigned)
     }
 }
@@ -87,10 +70,11 @@ impl AssignedTemplate {
 
     fn new(directory: &str, restart: Option<&str>) -> Self {
         let mut keys = Map::new();
+        keys.insert("directory".to_owned(), json!(directory));
         if let Some(restart) = restart {
             keys.insert("restart".to_owned(), json!(restart));
         }
-        Self { directory: directory.to_owned(), keys }
+        Self(keys)
     }
 
     /// Returns the template that uses the install directory and the service unit of the Updraft package.
@@ -99,26 +83,33 @@ impl AssignedTemplate {
     }
 
     /// The install directory, with the placeholder for the product.
-    pub fn directory(&self) -> PathBuf {
-        PathBuf::from(&self.directory)
-    }
-
-    /// Instantiates the template for an arbitrary product, to check it.
-    pub(super) fn example(&self) -> Result<SubscriptionConfig, String> {
-        self.subscription(&"app".parse().expect("a valid name"), &Channel::stable())
+    pub fn directory(&self) -> Option<PathBuf> {
+        self.0.get("directory").and_then(Value::as_str).map(PathBuf::from)
     }
 
     /// Instantiates the template for one product.
     fn subscription(&self, product: &Product, channel: &Channel) -> Result<SubscriptionConfig, String> {
-        let mut table = json!(self);
-        fill_in(&mut table, product);
-        table["product"] = json!(product);
-        table["channel"] = json!(channel);
-        serde_json::from_value(table).map_err(|error| format!("[assigned]: {error}"))
+        let substitute = |value: &mut Value| {
+            if let Value::String(text) = value {
+                *text = text.replace(PLACEHOLDER, product.as_str());
+            }
+        };
+        let mut keys = self.0.clone();
+        keys.values_mut().for_each(substitute);
+        for (key, value) in &mut keys {
+            let units = if key == "restart" { Some(value) } else { value.get_mut("unit") };
+            match units {
+                Some(Value::Array(units)) => units.iter_mut().for_each(substitute),
+                units => units.into_iter().for_each(substitute),
+            }
+        }
+        keys.insert("product".to_owned(), json!(product));
+        keys.insert("channel".to_owned(), json!(channel));
+        serde_json::from_value(Value::Object(keys)).map_err(|error| format!("[assigned]: {error}"))
     }
 }
 
-impl StartupConfig {
+impl NodeConfig {
     /// The subscription for a product that is assigned to this machine. An error explains why it cannot be installed.
     ///
     /// # Errors
@@ -132,8 +123,8 @@ impl StartupConfig {
         } else {
             let none = "updraft.toml on this machine has no [assigned], so it installs only what it names itself";
             let mut assigned = self.assigned.clone().ok_or(none)?;
-            if self.containers.is_some() && assigned.keys.contains_key("restart") {
-                assigned.keys.entry("activate_timeout").or_insert(json!(CONTAINERS_START_TIMEOUT));
+            if self.containers.is_some() && assigned.0.contains_key("restart") {
+                assigned.0.entry("activate_timeout").or_insert(json!(CONTAINERS_START_TIMEOUT));
             }
             assigned.subscription(product, channel)?
         };
@@ -174,16 +165,13 @@ mod tests {
         }
     }
 
-    fn config(text: &str) -> StartupConfig {
+    fn config(text: &str) -> NodeConfig {
         let scratch = tempfile::tempdir().expect("a directory");
         std::fs::write(scratch.path().join(CONFIG_NAME), text).expect("writable");
-        load(ConfigLayer { data_dir: Some(scratch.path().to_owned()), ..ConfigLayer::default() })
-            .expect("valid")
-            .config
-            .startup
+        load(ConfigLayer { data_dir: Some(scratch.path().to_owned()), ..ConfigLayer::default() }).expect("valid").config
     }
 
-    fn install(config: &StartupConfig, product: &str) -> Result<SubscriptionConfig, String> {
+    fn install(config: &NodeConfig, product: &str) -> Result<SubscriptionConfig, String> {
         config.assigned_subscription(&product.parse().expect("a name"), &"beta".parse().expect("a name"))
     }
 
@@ -203,24 +191,6 @@ mod tests {
         assert!(editor.settings.health.is_some(), "and watched");
         let refused = install(&config, "viewer").expect_err("another one's directory");
         assert!(refused.contains("tool:stable=/opt/apps/viewer"), "{refused}");
-    }
-
-    #[test]
-    fn the_product_is_filled_in_everywhere() {
-        for keys in [
-            r#"health = { command = ["check", "{product}"] }"#,
-            r#"health = { http = "http://127.0.0.1/{product}/health" }"#,
-            r#"health = { unit = ["a@{product}.service", "b"] }"#,
-            r#"ask = { command = ["may-restart", "--app={product}"] }"#,
-            r#"steps = { unit = "step@{product}.service", after-healthy = ["tell", "{product}"] }"#,
-            r#"shared = ["{product}.ini"]"#,
-        ] {
-            let keys = format!("directory = '/opt/{PLACEHOLDER}'\n{keys}");
-            let assigned = install(&config(&format!("[assigned]\n{keys}")), "editor").expect("valid");
-            let keys = keys.replace(PLACEHOLDER, "editor");
-            let written = config(&format!("[[subscriptions]]\nproduct = 'editor'\nchannel = 'beta'\n{keys}"));
-            assert_eq!(written.subscriptions, [assigned]);
-        }
     }
 
     #[test]

@@ -7,8 +7,8 @@ use updraft_engine::io::RateCaps;
 use updraft_platform::mounts::DiskLocation;
 use updraft_protocol::limits::MAX_LABELS;
 
-use super::time_zone::{LOCAL, require_local_zone};
-use super::{MIN_KEEP_RELEASES, NodeConfig, NodeRole, StartupConfig, SubscriptionConfig};
+use super::limits::{LOCAL, require_local_zone};
+use super::{MIN_KEEP_RELEASES, NodeConfig, NodeRole, SubscriptionConfig};
 
 /// Maximum number of configured time windows. Bounds the cost of evaluating them once a second.
 const MAX_WINDOWS: usize = 32;
@@ -19,10 +19,10 @@ const MIN_FAILOVER_TIMEOUT: Duration = Duration::from_millis(updraft_engine::fai
 
 /// Validates the merged settings, whatever their source.
 pub(super) fn check(config: &NodeConfig) -> Result<(), String> {
-    let keep_releases = config.startup.fixed.keep_releases as usize;
-    let adopt_wait_seconds = config.startup.adopt_wait_seconds as usize;
+    let keep_releases = config.settings.keep_releases as usize;
+    let adopt_wait_seconds = config.adopt_wait_seconds as usize;
     for (key, value, min, max) in [
-        ("max_peers", config.startup.fixed.max_peers, 1, 4_096),
+        ("max_peers", config.settings.max_peers, 1, 4_096),
         ("keep_releases", keep_releases, MIN_KEEP_RELEASES as usize, 1_000),
         ("adopt_wait_seconds", adopt_wait_seconds, 0, 600),
     ] {
@@ -35,33 +35,30 @@ pub(super) fn check(config: &NodeConfig) -> Result<(), String> {
     for (key, count, max) in [
         ("limit_windows", limits.windows.len(), MAX_WINDOWS),
         ("maintenance_windows", maintenance.windows.len(), MAX_WINDOWS),
-        ("web_seeds", config.startup.web_seeds.len(), 8),
-        ("subscriptions", config.startup.subscriptions.len(), 256),
+        ("web_seeds", config.web_seeds.len(), 8),
+        ("subscriptions", config.subscriptions.len(), 256),
         ("labels", config.settings.labels.len(), MAX_LABELS),
-        ("notify", config.startup.notify.len(), 8),
+        ("notify", config.notify.len(), 8),
     ] {
         if count > max {
             return Err(format!("there are {count} {key}; at most {max} are allowed"));
         }
     }
-    if config.startup.fixed.gone_after_s < MIN_GONE_AFTER_S {
+    if config.settings.gone_after_s < MIN_GONE_AFTER_S {
         return Err("gone_after is too short; it must be at least 1m".to_owned());
     }
-    if config.startup.take_over_after.is_some_and(|after| after < MIN_FAILOVER_TIMEOUT) {
+    if config.take_over_after.is_some_and(|after| after < MIN_FAILOVER_TIMEOUT) {
         return Err("take_over_after is too short; it must be at least 1m".to_owned());
     }
-    if config.startup.http.is_some()
-        && config.startup.http == config.startup.metrics
-        && config.startup.http.is_some_and(|a| a.port() != 0)
-    {
+    if config.http.is_some() && config.http == config.metrics && config.http.is_some_and(|a| a.port() != 0) {
         return Err("http and metrics have the same address; leave metrics out to have both there".to_owned());
     }
     if limits.zone.name() == LOCAL && !(limits.windows.is_empty() && maintenance.windows.is_empty()) {
         require_local_zone()?;
     }
-    let data_dir = ResolvedDir::of(&config.startup.data_dir);
+    let data_dir = ResolvedDir::of(&config.data_dir);
     let mut earlier: Vec<(&SubscriptionConfig, Option<ResolvedDir<'_>>)> = Vec::new();
-    for subscription in &config.startup.subscriptions {
+    for subscription in &config.subscriptions {
         let dir = subscription.directory.as_deref().map(ResolvedDir::of);
         check_subscription(subscription, dir.as_ref(), &earlier, &data_dir)?;
         earlier.push((subscription, dir));
@@ -73,9 +70,9 @@ pub(super) fn check(config: &NodeConfig) -> Result<(), String> {
 /// explicitly. A configuration without subscriptions causes no warning, because the node may have stored subscriptions
 /// of its own.
 pub(super) fn no_effect_warnings(config: &NodeConfig, is_set: &dyn Fn(&str) -> bool) -> Vec<String> {
-    let is_seed = config.startup.role == NodeRole::Seed;
+    let is_seed = config.role == NodeRole::Seed;
     let limits = &config.settings.limits;
-    let subscriptions = &config.startup.subscriptions;
+    let subscriptions = &config.subscriptions;
     let nothing_is_limited = limits.always == RateCaps::default() && limits.windows.is_empty();
     let all = |is_mirror: bool| {
         !subscriptions.is_empty() && subscriptions.iter().all(|one| one.directory.is_none() == is_mirror)
@@ -87,27 +84,31 @@ pub(super) fn no_effect_warnings(config: &NodeConfig, is_set: &dyn Fn(&str) -> b
         ("cache_limit", !is_seed && all(false), "it is for products that are held without being installed"),
         (
             "cache_limit",
-            !is_seed && config.startup.fixed.keep_releases == MIN_KEEP_RELEASES,
+            !is_seed && config.settings.keep_releases == MIN_KEEP_RELEASES,
             "the current release and the one before are always kept; it matters with `keep_releases` of 3 or more",
         ),
-        ("public_url", config.startup.http.is_none(), "`http` is off"),
+        ("public_url", config.http.is_none(), "`http` is off"),
         ("gone_after", !is_seed, "only a seed lists machines"),
         ("bucket", !is_seed, "only a seed publishes into one"),
         ("take_over_after", !is_seed, "only a seed takes over from another"),
         ("egress_budget", !is_seed, "only a seed counts the copies that it sends"),
         ("lan_exempt", nothing_is_limited, "no `upload_limit`, `download_limit` or `limit_windows` is set"),
         ("time_zone", has_no_windows, "there are no `limit_windows` and no `maintenance_windows`"),
-        ("maintenance_windows", all(true) && config.startup.assigned.is_none(), "nothing is installed here"),
+        ("maintenance_windows", all(true) && config.assigned.is_none(), "nothing is installed here"),
         (
             "containers",
-            config.startup.assigned.is_none(),
+            config.assigned.is_none(),
             "only assigned products run in containers, and `assigned` is not set",
         ),
         ("assigned", is_seed, "a seed installs only what its own settings name"),
     ];
-    let mut unused: Vec<_> = cases.into_iter().filter(|(key, is_unused, _)| *is_unused && is_set(key)).collect();
-    unused.dedup_by_key(|(key, ..)| *key);
-    unused.into_iter().map(|(key, _, why)| format!("{key} has no effect: {why}")).collect()
+    let mut warnings: Vec<String> = Vec::new();
+    for (key, is_unused, why) in cases {
+        if is_unused && is_set(key) && !warnings.iter().any(|text| text.starts_with(key)) {
+            warnings.push(format!("{key} has no effect: {why}"));
+        }
+    }
+    warnings
 }
 
 /// A directory's path and its real location. Without permission to inspect the directory, only the path is known.
@@ -136,7 +137,7 @@ fn install_dir(subscription: &SubscriptionConfig) -> Option<ResolvedDir<'_>> {
 }
 
 /// Checks that an additional subscription does not conflict with the configured ones.
-pub(super) fn check_additional(config: &StartupConfig, new: &SubscriptionConfig) -> Result<(), String> {
+pub(super) fn check_additional(config: &NodeConfig, new: &SubscriptionConfig) -> Result<(), String> {
     let earlier: Vec<_> = config.subscriptions.iter().map(|earlier| (earlier, install_dir(earlier))).collect();
     check_subscription(new, install_dir(new).as_ref(), &earlier, &ResolvedDir::of(&config.data_dir))
 }

@@ -96,8 +96,7 @@ mod tests {
     use updraft_protocol::node_status::Label;
 
     use super::*;
-    use crate::EgressBudget;
-    use crate::text::{DurationMs, RateLimit, SizeLimit, SocketOrOff};
+    use crate::text::{DurationMs, EgressBudget, RateLimit, SizeLimit, SocketOrOff};
 
     fn problem(text: &str) -> (usize, String) {
         let ConfigProblem { line, text } = parse(text).expect_err("invalid");

@@ -14,7 +14,6 @@ pub mod notify;
 pub mod settings;
 mod subscription;
 pub mod text;
-mod time_zone;
 pub mod web_seed;
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -25,14 +24,13 @@ use std::time::Duration;
 pub use assigned::AssignedTemplate;
 use bucket::BucketOrOff;
 use file::ConfigProblem;
-pub use limits::EgressBudget;
 use notify::NotifyTarget;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 pub use settings::ConfigLayer;
 pub use subscription::SubscriptionConfig;
-use text::{DurationMs, ListenAddress, RateLimit, SizeLimit, SocketOrOff, ZoneName};
-use updraft_engine::io::{BandwidthLimits, FixedSettings, LiveSettings, MaintenanceSchedule, RateCaps};
+use text::{DurationMs, EgressBudget, ListenAddress, RateLimit, SizeLimit, SocketOrOff, ZoneName};
+use updraft_engine::io::{self, BandwidthLimits, MaintenanceSchedule, RateCaps};
 use updraft_platform::{access, machine};
 use updraft_protocol::names::Platform;
 use updraft_protocol::node_status::{Label, Labels};
@@ -105,14 +103,6 @@ pub enum ContainerEngine {
 /// The complete, validated settings of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeConfig {
-    pub startup: StartupConfig,
-    /// The settings that a reload changes. In a running node, only the engine has them.
-    pub settings: LiveSettings,
-}
-
-/// The settings that change only with a restart.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StartupConfig {
     pub data_dir: PathBuf,
     pub role: NodeRole,
     /// The join ticket. A node that has already enrolled needs none.
@@ -141,7 +131,7 @@ pub struct StartupConfig {
     pub take_over_after: Option<Duration>,
     pub web_seeds: Vec<WebSeedUrl>,
     /// The settings that the engine uses.
-    pub fixed: FixedSettings,
+    pub settings: io::LiveSettings,
     pub notify: Vec<NotifyTarget>,
 }
 
@@ -176,8 +166,6 @@ pub struct EffectiveConfig {
     pub file: Option<PathBuf>,
     /// Every setting with its source, in the notation of the configuration file.
     pub values: Vec<SettingView>,
-    /// The keys from which [`NodeConfig::settings`] was made, so that their change needs no restart.
-    pub live_keys: Vec<&'static str>,
     /// Warnings about settings that are valid but probably unintended.
     pub warnings: Vec<String>,
 }
@@ -218,9 +206,7 @@ impl NodeConfig {
         let settings = ConfigLayer { role: Some(role), ..ConfigLayer::default() };
         Ok(merge(data_dir.to_owned(), ConfigLayer::default(), settings)?.config)
     }
-}
 
-impl StartupConfig {
     /// The platform whose builds the node takes for assigned products, and which it reports to the seed.
     pub fn assigned_platform(&self) -> Platform {
         if self.containers.is_some() { self.platform.with_compose() } else { self.platform.clone() }
@@ -232,131 +218,113 @@ impl StartupConfig {
     }
 }
 
-/// The sources of settings, and the values that were chosen from them.
-struct SettingResolver {
-    file: ConfigLayer,
-    flags: ConfigLayer,
-    values: Vec<SettingView>,
-}
-
 /// Chooses a setting's value (flag, else file, else default), and records it for `config show`.
-macro_rules! pick {
-    ($resolver:ident.$key:ident, $default:expr) => {{
-        let flag = $resolver.flags.$key.take();
-        let file = $resolver.file.$key.take();
-        $resolver.choose(stringify!($key), flag, file, $default)
-    }};
-    ($resolver:ident.$key:ident) => {{
-        let flag = $resolver.flags.$key.take();
-        let file = $resolver.file.$key.take();
-        $resolver.choose(stringify!($key), flag.map(Some), file.map(Some), None)
-    }};
+fn pick<T: Serialize>(
+    values: &mut Vec<SettingView>,
+    key: &'static str,
+    flag: Option<T>,
+    file: Option<T>,
+    default: T,
+) -> T {
+    let (value, source) = match (flag, file) {
+        (Some(value), _) => (value, SettingSource::Flag),
+        (None, Some(value)) => (value, SettingSource::File),
+        (None, None) => (default, SettingSource::Default),
+    };
+    values.push(SettingView { key, value: json!(value), source });
+    value
 }
 
 fn merge(data_dir: PathBuf, file: ConfigLayer, flags: ConfigLayer) -> Result<EffectiveConfig, ConfigError> {
     check_role(&data_dir, file.role, flags.role)?;
     let mut warnings = override_warnings(&file, &flags);
     let source = if flags.data_dir.is_some() { SettingSource::Flag } else { SettingSource::Default };
-    let values = vec![SettingView { key: "data_dir", value: json!(data_dir.display().to_string()), source }];
-    let mut resolver = SettingResolver { file, flags, values };
-    let startup = resolver.startup(data_dir);
-    let first_live = resolver.values.len();
-    let settings = resolver.live()?;
-    let values = resolver.values;
-    let live_keys = values[first_live..].iter().map(|setting| setting.key).collect();
-    let config = NodeConfig { startup, settings };
+    let mut values = vec![SettingView { key: "data_dir", value: json!(data_dir.display().to_string()), source }];
+    let config = resolve(data_dir, file, flags, &mut values)?;
     check::check(&config).map_err(ConfigError::Conflict)?;
     let is_set =
         |key: &str| values.iter().any(|setting| setting.key == key && setting.source != SettingSource::Default);
     warnings.extend(check::no_effect_warnings(&config, &is_set));
-    for subscription in &config.startup.subscriptions {
-        warnings.extend(activation::warnings(subscription.product.as_str(), &subscription.settings));
-    }
-    if let Some(Ok(example)) = config.startup.assigned.as_ref().map(AssignedTemplate::example) {
-        warnings.extend(activation::warnings("[assigned]", &example.settings));
-    }
-    warnings.extend(serve_warning(&config.startup));
-    Ok(EffectiveConfig { config, file: None, values, live_keys, warnings })
+    warnings.extend(config.subscriptions.iter().filter_map(activation_warning));
+    warnings.extend(serve_warning(&config));
+    Ok(EffectiveConfig { config, file: None, values, warnings })
 }
 
-impl SettingResolver {
-    fn choose<T: Serialize>(&mut self, key: &'static str, flag: Option<T>, file: Option<T>, default: T) -> T {
-        let (value, source) = match (flag, file) {
-            (Some(value), _) => (value, SettingSource::Flag),
-            (None, Some(value)) => (value, SettingSource::File),
-            (None, None) => (default, SettingSource::Default),
+/// Chooses the value of every setting, and lists them in `values`.
+fn resolve(
+    data_dir: PathBuf,
+    file: ConfigLayer,
+    flags: ConfigLayer,
+    values: &mut Vec<SettingView>,
+) -> Result<NodeConfig, ConfigError> {
+    macro_rules! pick {
+        ($key:ident, $default:expr) => {
+            pick(values, stringify!($key), flags.$key, file.$key, $default)
         };
-        self.values.push(SettingView { key, value: json!(value), source });
-        value
+        ($key:ident) => {
+            pick(values, stringify!($key), flags.$key.map(Some), file.$key.map(Some), None)
+        };
     }
-
-    fn startup(&mut self, data_dir: PathBuf) -> StartupConfig {
-        let role = pick!(self.role, self.flags.default_role.unwrap_or(NodeRole::Peer));
-        let http = (role == NodeRole::Seed).then(|| SocketAddr::from((Ipv4Addr::LOCALHOST, DEFAULT_HTTP_PORT)));
-        let ticket = pick!(self.ticket).map(|ticket| ticket.0);
-        let listen: Vec<String> = pick!(self.listen, default_listen()).into_iter().map(|address| address.0).collect();
-        let external: Vec<String> = pick!(self.external, Vec::new()).into_iter().map(|address| address.0).collect();
-        let defaults = FixedSettings::default();
-        let gone_after = DurationMs(defaults.gone_after_s.unsigned_abs() * 1_000);
-        let map_port = pick!(self.map_port, false);
-        let http = pick!(self.http, SocketOrOff(http)).0;
-        let public_url = pick!(self.public_url);
-        StartupConfig {
-            data_dir,
-            role,
-            ticket,
-            external: address::with_quic(external, &listen),
-            listen,
-            map_port,
-            http,
-            // Everybody behind a proxy seems to be on this machine.
-            trust_loopback: pick!(self.trust_loopback, public_url.is_none()),
-            public_url,
-            metrics: pick!(self.metrics, SocketOrOff(None)).0,
-            mdns: pick!(self.mdns, false),
-            platform: pick!(self.platform, this_platform()),
-            adopt_wait_seconds: pick!(self.adopt_wait_seconds, 10),
-            bucket: pick!(self.bucket),
-            take_over_after: pick!(self.take_over_after).map(|after| Duration::from_millis(after.0)),
-            web_seeds: pick!(self.web_seeds, Vec::new()),
-            fixed: FixedSettings {
-                gone_after_s: i64::try_from(pick!(self.gone_after, gone_after).0 / 1_000).unwrap_or(i64::MAX),
-                site: pick!(self.site).map(|site| site.0),
-                max_peers: pick!(self.max_peers, defaults.max_peers),
-                keep_releases: pick!(self.keep_releases, defaults.keep_releases),
-            },
-            notify: pick!(self.notify, Vec::new()),
-            subscriptions: pick!(self.subscriptions, Vec::new()),
-            assigned: pick!(self.assigned),
-            containers: pick!(self.containers),
-            launched_from: std::env::var_os(INSTALL_DIR_ENV).map(PathBuf::from),
-        }
-    }
-
-    fn live(&mut self) -> Result<LiveSettings, ConfigError> {
-        let zone = pick!(self.time_zone, ZoneName(time_zone::LOCAL.to_owned())).0;
-        let zone = time_zone::resolve_zone(&zone).map_err(ConfigError::Conflict)?;
-        Ok(LiveSettings {
-            name: pick!(self.name).or_else(host_name),
-            labels: pick!(self.labels, Labels::new()),
-            reports_output: pick!(self.report_output, false),
-            cache_limit_bytes: pick!(self.cache_limit, SizeLimit(None)).0,
+    let role = pick!(role, flags.default_role.unwrap_or(NodeRole::Peer));
+    let http = (role == NodeRole::Seed).then(|| SocketAddr::from((Ipv4Addr::LOCALHOST, DEFAULT_HTTP_PORT)));
+    let ticket = pick!(ticket).map(|ticket| ticket.0);
+    let listen: Vec<String> = pick!(listen, default_listen()).into_iter().map(|address| address.0).collect();
+    let external: Vec<String> = pick!(external, Vec::new()).into_iter().map(|address| address.0).collect();
+    let zone = pick!(time_zone, ZoneName(limits::LOCAL.to_owned())).0;
+    let zone = limits::resolve_zone(&zone).map_err(ConfigError::Conflict)?;
+    let defaults = io::LiveSettings::default();
+    let gone_after = DurationMs(defaults.gone_after_s.unsigned_abs() * 1_000);
+    let map_port = pick!(map_port, false);
+    let http = pick!(http, SocketOrOff(http)).0;
+    let public_url = pick!(public_url);
+    Ok(NodeConfig {
+        data_dir,
+        role,
+        ticket,
+        external: address::with_quic(external, &listen),
+        listen,
+        map_port,
+        http,
+        // Everybody behind a proxy seems to be on this machine.
+        trust_loopback: pick!(trust_loopback, public_url.is_none()),
+        public_url,
+        metrics: pick!(metrics, SocketOrOff(None)).0,
+        mdns: pick!(mdns, false),
+        platform: pick!(platform, this_platform()),
+        adopt_wait_seconds: pick!(adopt_wait_seconds, 10),
+        bucket: pick!(bucket),
+        take_over_after: pick!(take_over_after).map(|after| Duration::from_millis(after.0)),
+        web_seeds: pick!(web_seeds, Vec::new()),
+        settings: io::LiveSettings {
+            name: pick!(name).or_else(host_name),
+            labels: pick!(labels, Labels::new()),
+            reports_output: pick!(report_output, false),
+            gone_after_s: i64::try_from(pick!(gone_after, gone_after).0 / 1_000).unwrap_or(i64::MAX),
+            site: pick!(site).map(|site| site.0),
+            max_peers: pick!(max_peers, defaults.max_peers),
+            keep_releases: pick!(keep_releases, defaults.keep_releases),
+            cache_limit_bytes: pick!(cache_limit, SizeLimit(None)).0,
             limits: BandwidthLimits {
                 always: RateCaps {
-                    upload_bytes_per_second: pick!(self.upload_limit, RateLimit(None)).0,
-                    download_bytes_per_second: pick!(self.download_limit, RateLimit(None)).0,
+                    upload_bytes_per_second: pick!(upload_limit, RateLimit(None)).0,
+                    download_bytes_per_second: pick!(download_limit, RateLimit(None)).0,
                 },
-                lan_exempt: pick!(self.lan_exempt, false),
+                lan_exempt: pick!(lan_exempt, false),
                 zone: zone.clone(),
-                windows: pick!(self.limit_windows, Vec::new()).into_iter().map(|window| window.0).collect(),
+                windows: pick!(limit_windows, Vec::new()).into_iter().map(|window| window.0).collect(),
             },
-            egress_budget_percent: pick!(self.egress_budget, EgressBudget(None)).0,
+            egress_budget_percent: pick!(egress_budget, EgressBudget(None)).0,
             maintenance: MaintenanceSchedule {
                 zone,
-                windows: pick!(self.maintenance_windows, Vec::new()).into_iter().map(|window| window.0).collect(),
+                windows: pick!(maintenance_windows, Vec::new()).into_iter().map(|window| window.0).collect(),
             },
-        })
-    }
+        },
+        notify: pick!(notify, Vec::new()),
+        subscriptions: pick!(subscriptions, Vec::new()),
+        assigned: pick!(assigned),
+        containers: pick!(containers),
+        launched_from: std::env::var_os(INSTALL_DIR_ENV).map(PathBuf::from),
+    })
 }
 
 /// Fails if the role that the command implies (`flag`) differs from the role in the configuration file (`file`).
@@ -387,8 +355,20 @@ fn override_warnings(file: &ConfigLayer, flags: &ConfigLayer) -> Vec<String> {
         .collect()
 }
 
+/// Returns a warning if a subscription has a health check, but no `restart` or `activate` that starts the new release.
+fn activation_warning(subscription: &SubscriptionConfig) -> Option<String> {
+    let settings = &subscription.settings;
+    (settings.health.is_some() && settings.activation.is_none()).then(|| {
+        format!(
+            "{} has a health check, but neither `restart` nor `activate`: no update starts the new release, so the \
+             old process may answer the check",
+            subscription.product
+        )
+    })
+}
+
 /// Returns a warning if a subscription sets `serve` while the HTTP server is off.
-fn serve_warning(config: &StartupConfig) -> Option<String> {
+fn serve_warning(config: &NodeConfig) -> Option<String> {
     let unserved = config.subscriptions.iter().find(|one| one.serve && config.http.is_none())?;
     Some(format!(
         "{} is not served: the HTTP server is off; set `http`, such as \"127.0.0.1:{DEFAULT_HTTP_PORT}\"",

@@ -1,4 +1,4 @@
-//! Configuration of limits: rate limits, time windows and the egress budget.
+//! Configuration of limits: rate limits, time windows, the time zone and the egress budget.
 //!
 //! ```toml
 //! upload_limit = "5MiB/s"
@@ -13,12 +13,22 @@
 
 use std::error::Error;
 
-use serde::{Deserialize, Serialize, Serializer};
-use updraft_engine::io::{InvalidDays, RateCaps, TimeWindow, Weekdays};
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use serde::{Deserialize, Serialize};
+use updraft_engine::io::{InvalidDays, InvalidOffset, RateCaps, TimeWindow, Weekdays, ZoneOffsets};
 use updraft_protocol::text::quote;
 
 use super::text::RateLimit;
 
+/// The default value of the `time_zone` setting: use this machine's own time zone.
+pub(crate) const LOCAL: &str = "local";
+/// Unix time from which a zone's transitions are loaded: 2026-01-01.
+const TRANSITIONS_FROM_S: i64 = 1_767_225_600;
+/// Maximum number of transitions to load: a century of daylight saving time.
+const MAX_TRANSITIONS: usize = 200;
+/// Maximum length of a zone's name, which becomes a path in the system's time zone database.
+const MAX_ZONE_CHARS: usize = 64;
 /// The smallest egress budget: each piece may be sent once.
 const MIN_BUDGET_PERCENT: u32 = 100;
 /// The largest egress budget: 10,000 copies.
@@ -98,7 +108,7 @@ fn days(text: Option<String>) -> Result<Weekdays, InvalidDays> {
 
 /// Parses an egress budget, given as a number of copies of each artifact, into percent: `1.2` becomes 120. Returns
 /// `None` for `off`.
-fn parse_budget(text: &str) -> Result<Option<u32>, String> {
+pub(crate) fn parse_budget(text: &str) -> Result<Option<u32>, String> {
     let invalid = || {
         format!(
             "'{}' is not a valid egress budget; write the copies of each artifact that may leave, 1 to 10000, such as 1.2, or 'off'",
@@ -119,47 +129,57 @@ fn parse_budget(text: &str) -> Result<Option<u32>, String> {
     if (MIN_BUDGET_PERCENT..=MAX_BUDGET_PERCENT).contains(&percent) { Ok(Some(percent)) } else { Err(invalid()) }
 }
 
-/// Limit on how much of each artifact a node uploads, in percent of the artifact's size. Written as a number of copies,
-/// such as `1.2` for 120 %, or as `off` for no limit (`None`).
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-#[serde(try_from = "NumberOrText")]
-pub struct EgressBudget(pub Option<u32>);
-
-#[derive(Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-#[serde(untagged, expecting = "expected a number of copies, such as 1.2, or \"off\"")]
-enum NumberOrText {
-    Number(f64),
-    Text(String),
+/// Resolves a time zone name to its UTC offset and transitions.
+pub(super) fn resolve_zone(name: &str) -> Result<ZoneOffsets, String> {
+    let unknown = || {
+        let name: String = name.chars().take(MAX_ZONE_CHARS).collect();
+        format!(
+            "'{name}' is not a time zone that this machine knows; write 'local', 'UTC', an offset such as '+01:00', or a name such as 'Europe/Berlin' (its tzdata must be installed)"
+        )
+    };
+    let damaged = |error: InvalidOffset| format!("the time zone database of this machine is damaged: {error}");
+    if name.is_empty() || name.len() > MAX_ZONE_CHARS {
+        return Err(unknown());
+    }
+    if let Some(offset_s) = parse_offset(name) {
+        return ZoneOffsets::new(name, offset_s, []).map_err(damaged);
+    }
+    let zone = match name {
+        "UTC" => TimeZone::UTC,
+        // The UTC fallback matters only for windows, which call `require_local`.
+        LOCAL => TimeZone::try_system().unwrap_or(TimeZone::UTC),
+        name => TimeZone::get(name).map_err(|_| unknown())?,
+    };
+    let from = Timestamp::from_second(TRANSITIONS_FROM_S).map_err(|_| unknown())?;
+    let transitions = zone.following(from).take(MAX_TRANSITIONS);
+    let transitions: Vec<(i64, i32)> =
+        transitions.map(|transition| (transition.timestamp().as_second(), transition.offset().seconds())).collect();
+    ZoneOffsets::new(name, zone.to_offset(from).seconds(), transitions).map_err(damaged)
 }
 
-impl std::str::FromStr for EgressBudget {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        parse_budget(text).map(Self)
-    }
+/// Checks that the machine knows its own time zone. Needed only if configured time windows use local time.
+pub(super) fn require_local_zone() -> Result<(), String> {
+    let explain = |reason: jiff::Error| {
+        format!(
+            "this machine does not know its own time zone, on which windows depend: {reason}; set time_zone, to 'UTC' or 'Europe/Berlin' for instance, or correct the time zone of the machine"
+        )
+    };
+    TimeZone::try_system().map(drop).map_err(explain)
 }
 
-impl TryFrom<NumberOrText> for EgressBudget {
-    type Error = String;
-
-    fn try_from(value: NumberOrText) -> Result<Self, String> {
-        match value {
-            NumberOrText::Number(number) => number.to_string().parse(),
-            NumberOrText::Text(text) => text.parse(),
-        }
-    }
-}
-
-impl Serialize for EgressBudget {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match self.0 {
-            Some(percent) => serializer.serialize_f64(f64::from(percent) / 100.0),
-            None => serializer.serialize_str("off"),
-        }
-    }
+/// Parses an offset such as `+01:00` or `-03:30` into seconds.
+fn parse_offset(text: &str) -> Option<i32> {
+    let (sign, rest) = match text.split_at_checked(1)? {
+        ("+", rest) => (1, rest),
+        ("-", rest) => (-1, rest),
+        _ => return None,
+    };
+    let (hours, minutes) = rest.split_once(':')?;
+    let number = |text: &str, max: i32| {
+        let digits = text.len() == 2 && text.bytes().all(|byte| byte.is_ascii_digit());
+        text.parse::<i32>().ok().filter(|number| digits && *number <= max)
+    };
+    Some(sign * (number(hours, 15)? * 3_600 + number(minutes, 59)? * 60))
 }
 
 #[cfg(test)]
@@ -167,6 +187,34 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::text::EgressBudget;
+
+    #[test]
+    fn offsets_and_names_are_zones() {
+        assert_eq!(resolve_zone("UTC"), Ok(ZoneOffsets::default()));
+        for (name, offset_s) in [("+01:00", 3_600), ("-03:30", -12_600), ("+00:00", 0)] {
+            let zone = resolve_zone(name).expect(name);
+            assert_eq!((zone.name(), zone.offset_s(TRANSITIONS_FROM_S)), (name, offset_s));
+        }
+        assert_eq!(resolve_zone(LOCAL).expect("always known").name(), LOCAL);
+    }
+
+    #[test]
+    fn an_unknown_zone_is_rejected_with_examples() {
+        for bad in ["", "Mars/Olympus", "+1", "+25:00", "+01:60", "../../etc/passwd", "/etc/passwd", "+ 1:00"] {
+            let error = resolve_zone(bad).expect_err(bad);
+            assert!(error.contains("Europe/Berlin"), "{bad}: {error}");
+        }
+    }
+
+    #[test]
+    #[ignore = "needs a time zone database"]
+    fn a_named_zone_has_daylight_saving_time() {
+        let zone = resolve_zone("Europe/Berlin").expect("a time zone database");
+        let offset_h =
+            |time: &str| zone.offset_s(time.parse::<updraft_protocol::time::UtcTime>().expect("a time").unix()) / 3_600;
+        assert_eq!(["2026-01-15T00:00:00Z", "2026-07-15T00:00:00Z", "2040-07-15T00:00:00Z"].map(offset_h), [1, 2, 2]);
+    }
 
     #[test]
     fn budgets_are_copies_and_at_least_one() {
@@ -182,8 +230,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_text_makes_the_parser_panic(text in ".{0,70}") {
+        fn no_text_makes_the_parsers_panic(text in ".{0,70}") {
             let _ = parse_budget(&text);
+            let _ = resolve_zone(&text);
         }
 
         #[test]

@@ -11,13 +11,29 @@ use updraft_protocol::names::Platform;
 use updraft_protocol::node_status::{Label, Labels};
 
 use super::bucket::BucketOrOff;
-use super::limits::{EgressBudget, LimitWindow, MaintenanceWindow};
+use super::limits::{LimitWindow, MaintenanceWindow};
 use super::notify::NotifyTarget;
 use super::text::{
-    DurationMs, ExternalAddress, ListenAddress, RateLimit, SiteName, SizeLimit, SocketOrOff, TicketText, ZoneName,
+    DurationMs, EgressBudget, ExternalAddress, ListenAddress, RateLimit, SiteName, SizeLimit, SocketOrOff, TicketText,
+    ZoneName,
 };
 use super::web_seed::WebSeedUrl;
 use super::{AssignedTemplate, ContainerEngine, NodeRole, SubscriptionConfig, text};
+
+/// Settings that a running node applies when it reads its configuration again (SIGHUP). Others need a restart.
+pub const APPLIED_AT_RUNTIME: [&str; 11] = [
+    "name",
+    "labels",
+    "report_output",
+    "cache_limit",
+    "upload_limit",
+    "download_limit",
+    "lan_exempt",
+    "time_zone",
+    "limit_windows",
+    "egress_budget",
+    "maintenance_windows",
+];
 
 /// The settings from one source, either flags or the configuration file. A field is `None` if the source omits it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args, Deserialize)]

@@ -9,7 +9,7 @@ use updraft_engine::install::{Builds, Shared, SharedPath};
 use updraft_engine::io::ActivationSettings;
 use updraft_protocol::names::{Channel, InvalidName, Platform, Product};
 
-use super::activation::{self, ActivationKeys, CommandLine, HealthTable, HookTable, StepsTable, UnitList};
+use super::activation::{self, CommandLine, HealthTable, HookTable, StepsTable, UnitList};
 use super::text::DurationMs;
 
 /// A product that this node follows.
@@ -69,20 +69,20 @@ impl MirrorPlatforms {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(super) struct SubscriptionTable {
-    product: Product,
+    pub(super) product: Product,
     #[serde(default = "Channel::stable")]
     channel: Channel,
     directory: Option<PathBuf>,
-    restart: Option<UnitList>,
+    pub(super) restart: Option<UnitList>,
     #[serde(default)]
-    reboot: bool,
-    steps: Option<StepsTable>,
-    activate: Option<CommandLine>,
-    activate_timeout: Option<DurationMs>,
-    health: Option<HealthTable>,
-    ask: Option<HookTable>,
-    max_attempts: Option<u32>,
-    allow_setuid: Option<bool>,
+    pub(super) reboot: bool,
+    pub(super) steps: Option<StepsTable>,
+    pub(super) activate: Option<CommandLine>,
+    pub(super) activate_timeout: Option<DurationMs>,
+    pub(super) health: Option<HealthTable>,
+    pub(super) ask: Option<HookTable>,
+    pub(super) max_attempts: Option<u32>,
+    pub(super) allow_setuid: Option<bool>,
     #[serde(default)]
     shared: Vec<SharedPath>,
     #[serde(default)]
@@ -97,18 +97,7 @@ impl TryFrom<SubscriptionTable> for SubscriptionConfig {
     type Error = String;
 
     fn try_from(table: SubscriptionTable) -> Result<Self, String> {
-        let keys = ActivationKeys {
-            restart: table.restart,
-            reboot: table.reboot,
-            steps: table.steps,
-            activate: table.activate,
-            activate_timeout: table.activate_timeout,
-            health: table.health,
-            ask: table.ask,
-            max_attempts: table.max_attempts,
-            allow_setuid: table.allow_setuid,
-        };
-        let settings = activation::from_table(&table.product, &keys)?;
+        let settings = activation::from_table(&table)?;
         if table.directory.is_none() && (settings != ActivationSettings::default() || !table.shared.is_empty()) {
             return Err(format!(
                 "{} is only mirrored, so nothing is started, checked or shared; give it a directory",

@@ -3,6 +3,7 @@
 use clap::{Args as _, Command};
 use updraft_engine::install::Builds;
 
+use super::settings::APPLIED_AT_RUNTIME;
 use super::*;
 
 mod schema;
@@ -24,7 +25,7 @@ fn without_file(flags: ConfigLayer) -> EffectiveConfig {
 #[test]
 fn a_node_listens_on_both_families_and_both_transports_by_default() {
     assert_eq!(
-        without_file(ConfigLayer::default()).config.startup.listen,
+        without_file(ConfigLayer::default()).config.listen,
         ["/ip4/0.0.0.0/tcp/4880", "/ip4/0.0.0.0/udp/4880/quic-v1", "/ip6/::/tcp/4880", "/ip6/::/udp/4880/quic-v1"]
     );
 }
@@ -33,14 +34,14 @@ fn a_node_listens_on_both_families_and_both_transports_by_default() {
 fn an_external_address_of_tcp_brings_that_of_quic() {
     let found = with_file("external = [\"/dns4/example.org/tcp/4880\"]", ConfigLayer::default()).expect("valid");
     let expected = ["/dns4/example.org/tcp/4880", "/dns4/example.org/udp/4880/quic-v1"];
-    assert_eq!(found.config.startup.external, expected);
+    assert_eq!(found.config.external, expected);
 }
 
 #[test]
 fn only_a_seed_has_an_http_server_by_default_and_it_is_loopback() {
     let seed = without_file(ConfigLayer { role: Some(NodeRole::Seed), ..ConfigLayer::default() });
-    assert_eq!(seed.config.startup.http, Some("127.0.0.1:8888".parse().expect("an address")));
-    assert_eq!(without_file(ConfigLayer::default()).config.startup.http, None);
+    assert_eq!(seed.config.http, Some("127.0.0.1:8888".parse().expect("an address")));
+    assert_eq!(without_file(ConfigLayer::default()).config.http, None);
 }
 
 #[test]
@@ -70,9 +71,9 @@ fn a_setting_without_effect_is_reported_with_the_reason() {
 #[test]
 fn off_is_off() {
     let flags = ConfigLayer { role: Some(NodeRole::Seed), http: Some(SocketOrOff(None)), ..ConfigLayer::default() };
-    assert_eq!(without_file(flags).config.startup.http, None);
+    assert_eq!(without_file(flags).config.http, None);
     let seed = with_file("role = \"seed\"\nhttp = \"off\"\n", ConfigLayer::default()).expect("valid");
-    assert_eq!(seed.config.startup.http, None);
+    assert_eq!(seed.config.http, None);
     assert_eq!(source(&seed, "http"), SettingSource::File);
 }
 
@@ -81,10 +82,10 @@ fn flags_override_the_file_and_the_file_overrides_defaults() {
     let text = "max_peers = 10\nmdns = true\n";
     let flags = ConfigLayer { max_peers: Some(20), ..ConfigLayer::default() };
     let effective = with_file(text, flags).expect("valid");
-    assert_eq!((effective.config.startup.fixed.max_peers, source(&effective, "max_peers")), (20, SettingSource::Flag));
-    assert_eq!((effective.config.startup.mdns, source(&effective, "mdns")), (true, SettingSource::File));
+    assert_eq!((effective.config.settings.max_peers, source(&effective, "max_peers")), (20, SettingSource::Flag));
+    assert_eq!((effective.config.mdns, source(&effective, "mdns")), (true, SettingSource::File));
     assert_eq!(
-        (effective.config.startup.fixed.keep_releases, source(&effective, "keep_releases")),
+        (effective.config.settings.keep_releases, source(&effective, "keep_releases")),
         (2, SettingSource::Default)
     );
     assert_eq!(source(&effective, "data_dir"), SettingSource::Flag);
@@ -200,6 +201,7 @@ fn every_setting_is_documented() {
             assert!(row.contains(&default), "the row of {key} does not name its default, {default}");
         }
     }
+    assert!(APPLIED_AT_RUNTIME.iter().all(|applied| keys().iter().any(|key| key == applied)));
 }
 
 #[test]
@@ -219,7 +221,7 @@ fn only_one_installed_tree_is_served_for_a_channel() {
 fn only_a_mirror_has_builds_for_other_platforms() {
     let builds = |rows: &str| {
         let text = format!("[[subscriptions]]\nproduct = \"editor\"\n{rows}\n");
-        with_file(&text, ConfigLayer::default()).map(|found| found.config.startup.subscriptions[0].platforms.builds())
+        with_file(&text, ConfigLayer::default()).map(|found| found.config.subscriptions[0].platforms.builds())
     };
     let windows: Platform = "windows-x86_64".parse().expect("a name");
     assert_eq!(builds("").expect("valid"), [Builds::Own]);
@@ -228,16 +230,5 @@ fn only_a_mirror_has_builds_for_other_platforms() {
     for wrong in ["\"some\"", "[]", "[\"Windows\"]", "\"all\"\ndirectory = \"/opt/editor\""] {
         let error = builds(&format!("platforms = {wrong}")).expect_err("refused").to_string();
         assert!(error.contains("platforms"), "{wrong}: {error}");
-    }
-}
-
-#[test]
-fn a_migration_without_a_stop_is_a_warning_in_every_table() {
-    for table in ["[[subscriptions]]\nproduct = 'a'\ndirectory = '/opt/a'", "[assigned]\ndirectory = '/opt/{product}'"]
-    {
-        for (step, count) in [("before-stop", 0), ("before-start", 1)] {
-            let text = format!("{table}\nreboot = true\nsteps = {{ {step} = ['a'] }}");
-            assert_eq!(with_file(&text, ConfigLayer::default()).expect("valid").warnings.len(), count, "{text}");
-        }
     }
 }

@@ -2,12 +2,13 @@
 
 use std::net::SocketAddr;
 
+use serde::{Deserialize, Serialize, Serializer};
 use updraft_protocol::node_status::{Labels, parse_label};
 use updraft_protocol::ticket::{Ticket, TicketError};
 use updraft_protocol::units::{duration_ms_text, parse_duration_ms, parse_rate, parse_size, rate_text, size_text};
 
 use super::address::{check_dialable, check_listen, parse_socket_or_off};
-use super::time_zone::resolve_zone;
+use super::limits::{parse_budget, resolve_zone};
 
 /// Defines setting types that have a text form. Each entry `Name(value): parse, print` becomes a newtype that clap and
 /// serde read with `parse`, and that `config show` prints with `print`.
@@ -79,4 +80,47 @@ fn parse_site(text: &str) -> Result<String, &'static str> {
 
 fn parse_zone(text: &str) -> Result<String, String> {
     resolve_zone(text).map(|_| text.to_owned())
+}
+
+/// Limit on how much of each artifact a node uploads, in percent of the artifact's size. Written as a number of copies,
+/// such as `1.2` for 120 %, or as `off` for no limit (`None`).
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(try_from = "NumberOrText")]
+pub struct EgressBudget(pub Option<u32>);
+
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(untagged, expecting = "expected a number of copies, such as 1.2, or \"off\"")]
+enum NumberOrText {
+    Number(f64),
+    Text(String),
+}
+
+impl std::str::FromStr for EgressBudget {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        parse_budget(text).map(Self)
+    }
+}
+
+impl TryFrom<NumberOrText> for EgressBudget {
+    type Error = String;
+
+    fn try_from(value: NumberOrText) -> Result<Self, String> {
+        match value {
+            NumberOrText::Number(number) => number.to_string().parse(),
+            NumberOrText::Text(text) => text.parse(),
+        }
+    }
+}
+
+impl Serialize for EgressBudget {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self.0 {
+            Some(percent) => serializer.serialize_f64(f64::from(percent) / 100.0),
+            None => serializer.serialize_str("off"),
+        }
+    }
 }

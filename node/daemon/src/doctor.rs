@@ -1,7 +1,7 @@
 //! `updraft doctor`: finds present and coming problems from a node's directory, whether or not the node runs.
 //!
 //! Each check is a function that inspects `NodeFacts` and adds its findings; a new check is a line in `CHECKS`. No
-//! check changes anything. Every condition of a running node is a finding too, and needs no check.
+//! check changes anything.
 
 use std::fs;
 use std::path::Path;
@@ -9,34 +9,42 @@ use std::sync::Arc;
 
 use serde::Serialize;
 use updraft_api::client::{ApiClient, ClientError};
-use updraft_api::conditions::{Condition, ConditionKind, Severity};
-use updraft_api::requests::StatusRequest;
-use updraft_api::views::{Schema, StatusView};
+use updraft_api::messages::ApiRequest;
+use updraft_api::views::{Schema, SigningState, SigningView, StatusView};
 use updraft_config::{ConfigError, ConfigLayer, EffectiveConfig, NodeRole};
 use updraft_engine::metadata::catalog::CatalogView;
+use updraft_engine::metadata::clock::expiry_advice;
+use updraft_engine::metadata::evidence::alarm;
+use updraft_engine::publish::draft::is_online;
 use updraft_platform::local;
 use updraft_protocol::limits::{MAX_ROOT_BYTES, MAX_SNAPSHOT_BYTES, MAX_TARGETS_BYTES, MAX_TIMESTAMP_BYTES};
 use updraft_protocol::time::UtcTime;
-use updraft_protocol::tuf::TopRole;
+use updraft_protocol::tuf::{RoleName, TopRole, TrustedMetadata};
 use updraft_protocol::units;
 use updraft_publisher::keys::{KeyEntry, KeyStore};
 
-use crate::conditions::{self, DAY_S};
-use crate::legacy;
+use crate::runtime::api::{trust, views};
 use crate::runtime::failover::has_key;
+use crate::runtime::publishing::ceremony::missing_key_warnings;
 use crate::runtime::startup::inspect;
 use crate::runtime::startup::open::wall_clock;
 
 mod machine;
 pub mod report;
 
+const DAY_S: i64 = 86_400;
+/// Number of days before the expiry of a role with offline keys from which the doctor warns. The key holders are
+/// people, and need time to sign.
+const OFFLINE_WARNING_DAYS: i64 = 60;
+const CHANNELS_WARNING_DAYS: i64 = 10;
+const FRESHNESS_WARNING_DAYS: i64 = 7;
 /// The doctor warns when metadata reaches this percentage of its size limit.
 const SIZE_WARNING_PERCENT: u64 = 80;
 
-/// The outcome of a check.
+/// The severity of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum FindingLevel {
+pub enum Severity {
     Ok,
     /// The node works, but an operator should act before a problem arises.
     Warning,
@@ -48,9 +56,7 @@ pub enum FindingLevel {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct DoctorFinding {
     pub check: &'static str,
-    /// The kind, if the finding is a condition.
-    pub kind: Option<ConditionKind>,
-    pub level: FindingLevel,
+    pub level: Severity,
     pub text: String,
     pub hint: Option<String>,
 }
@@ -84,76 +90,38 @@ struct NodeFacts<'a> {
     unreadable: Option<String>,
     /// Whether the data directory is a restored copy of a seed's data directory.
     is_copy: bool,
-    /// The conditions that the node reports, if it runs.
-    reported: Vec<Condition>,
 }
 
 /// Collects the findings of the checks.
 #[derive(Debug, Default)]
-struct FindingList {
+pub(crate) struct FindingList {
     /// The name of the check that is running. New findings are attributed to it.
     check: &'static str,
-    all: Vec<DoctorFinding>,
+    pub(crate) all: Vec<DoctorFinding>,
 }
 
 impl FindingList {
-    fn add(&mut self, level: FindingLevel, text: impl Into<String>, hint: impl Into<String>) {
+    fn add(&mut self, level: Severity, text: impl Into<String>, hint: impl Into<String>) {
         let hint = Some(hint.into()).filter(|hint| !hint.is_empty());
-        self.all.push(DoctorFinding { check: self.check, kind: None, level, text: text.into(), hint });
-    }
-
-    fn condition(&mut self, condition: Condition) {
-        let Condition { kind, severity, message, hint, .. } = condition;
-        let level = match severity {
-            Severity::Warning => FindingLevel::Warning,
-            Severity::Problem => FindingLevel::Problem,
-        };
-        self.all.push(DoctorFinding { check: check_name(kind), kind: Some(kind), level, text: message, hint });
-    }
-
-    /// Adds conditions that a check has found on the disk, unless the node reports them itself.
-    fn unreported(&mut self, facts: &NodeFacts<'_>, conditions: impl IntoIterator<Item = Condition>) {
-        for condition in conditions {
-            if !facts.reported.iter().any(|known| known.kind == condition.kind && known.subject == condition.subject) {
-                self.condition(condition);
-            }
-        }
+        self.all.push(DoctorFinding { check: self.check, level, text: text.into(), hint });
     }
 
     fn ok(&mut self, text: impl Into<String>) {
-        self.add(FindingLevel::Ok, text, "");
+        self.add(Severity::Ok, text, "");
     }
 
     fn warn(&mut self, text: impl Into<String>, hint: impl Into<String>) {
-        self.add(FindingLevel::Warning, text, hint);
+        self.add(Severity::Warning, text, hint);
     }
 
     fn problem(&mut self, text: impl Into<String>, hint: impl Into<String>) {
-        self.add(FindingLevel::Problem, text, hint);
-    }
-}
-
-/// The check under which scripts find a condition.
-fn check_name(kind: ConditionKind) -> &'static str {
-    match kind {
-        ConditionKind::SecondSeed => "second_seed",
-        ConditionKind::BucketUnusable | ConditionKind::SeedSilent => "failover",
-        ConditionKind::NotAdmitted => "membership",
-        ConditionKind::RoleExpiry => "expiry",
-        ConditionKind::OfflineKeysPresent | ConditionKind::KeysUnreadable => "offline_keys",
-        ConditionKind::OnlineKeyMissing => "online_keys",
-        ConditionKind::Equivocation => "equivocation",
-        ConditionKind::SigningBlocked | ConditionKind::ReleasesMissing => "signing",
-        ConditionKind::NotifyFailed => "notify",
-        ConditionKind::ClockUntrusted => "clock",
-        ConditionKind::TargetRefused => "targets",
-        _ => "status",
+        self.add(Severity::Problem, text, hint);
     }
 }
 
 type CheckFn = fn(&NodeFacts<'_>, &mut FindingList);
 
-const CHECKS: &[(&str, CheckFn)] = &[
+const CHECKS: [(&str, CheckFn); 28] = [
     ("config", configuration),
     ("limits", machine::check_limits),
     ("units", machine::check_units),
@@ -161,32 +129,31 @@ const CHECKS: &[(&str, CheckFn)] = &[
     ("install", machine::check_install_dirs),
     ("updates", machine::check_updates),
     ("control", control_socket),
+    ("second_seed", second_seed),
     ("failover", failover),
+    ("membership", membership),
     ("firewall", machine::check_firewall),
     ("map_port", machine::map_port),
     ("reachability", machine::check_reachability),
     ("repository", repository),
-    ("expiry", expiry),
-    ("offline_keys", offline_keys),
+    ("expiry", |facts, found| facts.with_repository(|trusted| check_expiry(&facts.keys, trusted, facts.now, found))),
+    ("offline_keys", |facts, found| facts.with_repository(|trusted| check_offline_keys(&facts.keys, trusted, found))),
     ("root_threshold", root_threshold),
+    ("equivocation", equivocations),
     ("modes", machine::modes),
     ("owners", machine::check_owners),
     ("keys", unlisted_keys),
     ("online_keys", online_keys),
     ("signing", signing),
+    ("notify", machine::check_alarms),
     ("sizes", sizes),
     ("disk", machine::disk),
     ("clock", clock),
-    ("targets", catalog),
-    ("status", reported_conditions),
+    ("targets", refused_targets),
 ];
 
 /// Runs all checks.
 pub fn examine(data_dir: &Path) -> DoctorView {
-    run_checks(data_dir, liveness(data_dir))
-}
-
-fn run_checks(data_dir: &Path, liveness: NodeLiveness) -> DoctorView {
     let keys = KeyStore::new(data_dir);
     let (found, unreadable) = match inspect::read(data_dir) {
         Ok(found) => (found, None),
@@ -195,15 +162,11 @@ fn run_checks(data_dir: &Path, liveness: NodeLiveness) -> DoctorView {
     let is_copy = found.as_ref().is_some_and(|found| found.is_copy);
     let listed = keys.list().unwrap_or_default();
     let now = wall_clock();
-    let reported = match &liveness {
-        NodeLiveness::Running(status) if status.conditions.is_empty() => legacy::conditions(status),
-        NodeLiveness::Running(status) => status.conditions.clone(),
-        NodeLiveness::Stopped | NodeLiveness::Unreachable(_) => Vec::new(),
-    };
+    let liveness = liveness(data_dir);
     // The metadata of a former leader is outdated, and a failover replaces it.
     let is_standby = matches!(&liveness, NodeLiveness::Running(status) if status.is_standby());
     let view = if is_standby { None } else { found.map(|found| found.view) };
-    let facts = NodeFacts { data_dir, now, liveness, keys, listed, view, unreadable, is_copy, reported };
+    let facts = NodeFacts { data_dir, now, liveness, keys, listed, view, unreadable, is_copy };
     let mut findings = FindingList::default();
     for (name, check) in CHECKS {
         findings.check = name;
@@ -213,7 +176,8 @@ fn run_checks(data_dir: &Path, liveness: NodeLiveness) -> DoctorView {
 }
 
 fn liveness(data_dir: &Path) -> NodeLiveness {
-    let response = ApiClient::connect(data_dir).and_then(|client| client.call(StatusRequest { explain: true }));
+    let response = ApiClient::connect(data_dir)
+        .and_then(|client| client.send(&ApiRequest::Status { explain: true })?.finish::<StatusView>());
     match response {
         Ok(status) => NodeLiveness::Running(Box::new(status)),
         Err(ClientError::Unreachable { .. }) if !local::is_locked(data_dir) => NodeLiveness::Stopped,
@@ -244,8 +208,10 @@ impl NodeFacts<'_> {
         role.unwrap_or_else(|| inspect::role_of(self.view.as_deref(), &self.keys)) == NodeRole::Seed
     }
 
-    fn reports(&self, kind: ConditionKind) -> bool {
-        self.reported.iter().any(|condition| condition.kind == kind)
+    fn with_repository(&self, check: impl FnOnce(&TrustedMetadata)) {
+        if let Some(view) = &self.view {
+            check(&view.trusted);
+        }
     }
 }
 
@@ -272,14 +238,31 @@ fn control_socket(facts: &NodeFacts<'_>, found: &mut FindingList) {
     }
 }
 
+fn second_seed(facts: &NodeFacts<'_>, found: &mut FindingList) {
+    if let Some(text) = facts.status().and_then(|status| status.second_seed.as_ref()) {
+        found.problem(text, "docs/how-to/restore-a-seed.md says which one to stop");
+    }
+}
+
 /// Checks the bucket of a seed, and the other seeds that share it.
 fn failover(facts: &NodeFacts<'_>, found: &mut FindingList) {
     let Some(view) = facts.status().and_then(|status| status.failover.as_ref()) else { return };
-    if view.bucket_error.is_none() {
-        found.ok(format!("this seed is the {}, and reaches {}", view.role, view.bucket));
+    match &view.bucket_error {
+        Some(error) => found.problem(format!("this {} cannot use its bucket: {error}", view.role), ""),
+        None => found.ok(format!("this seed is the {}, and reaches {}", view.role, view.bucket)),
     }
     for seed in view.others.iter().filter(|seed| !seed.silent) {
         found.ok(format!("the {} {} was last heard at {}", view.role.other(), seed.name, seed.heard_at));
+    }
+    for text in view.silences() {
+        found.problem(text, "docs/how-to/replace-a-seed.md says how to fail over, and how to retire a standby");
+    }
+}
+
+/// Checks that a seed admits the running node.
+fn membership(facts: &NodeFacts<'_>, found: &mut FindingList) {
+    if let Some(refusal) = facts.status().and_then(|status| status.refused) {
+        found.problem(views::refusal_text(refusal), "");
     }
 }
 
@@ -312,22 +295,66 @@ fn has_joined(data_dir: &Path) -> bool {
     fs::read_dir(data_dir.join("metadata")).is_ok_and(|mut entries| entries.next().is_some())
 }
 
-fn expiry(facts: &NodeFacts<'_>, found: &mut FindingList) {
-    let Some(view) = &facts.view else { return };
-    let expiring = conditions::expiring_roles(&facts.keys, &view.trusted, facts.now);
-    for (role, expires) in conditions::expiries(&view.trusted) {
-        if !expiring.iter().any(|condition| condition.subject.as_deref() == Some(role.as_str())) {
-            found.ok(format!("{role} metadata is valid for {} days", expires.seconds_since(facts.now) / DAY_S));
-        }
-    }
-    found.unreported(facts, expiring);
+/// Returns the expiry time of each role's metadata.
+pub(crate) fn expiries(trusted: &TrustedMetadata) -> impl Iterator<Item = (RoleName, UtcTime)> {
+    trusted.signed_roles().into_iter().filter_map(move |role| {
+        let expires = match TopRole::of(&role) {
+            Some(TopRole::Root) => Some(trusted.root().expires),
+            Some(TopRole::Timestamp) => trusted.timestamp().map(|timestamp| timestamp.expires),
+            Some(TopRole::Snapshot) => trusted.snapshot().map(|snapshot| snapshot.expires),
+            Some(TopRole::Targets) | None => trusted.role(&role).map(|targets| targets.expires),
+        };
+        Some((role, expires?))
+    })
 }
 
-fn offline_keys(facts: &NodeFacts<'_>, found: &mut FindingList) {
-    let Some(view) = &facts.view else { return };
-    match conditions::offline_keys(&facts.keys, &view.trusted) {
-        Some(condition) => found.unreported(facts, [condition]),
-        None => found.ok("no offline key is on this machine"),
+/// Adds findings on how long the metadata of each role remains valid.
+pub(crate) fn check_expiry(keys: &KeyStore, trusted: &TrustedMetadata, now: UtcTime, found: &mut FindingList) {
+    for (role, expires) in expiries(trusted) {
+        let left_s = expires.seconds_since(now);
+        let warning_days = match role.as_str() {
+            "timestamp" | "snapshot" => FRESHNESS_WARNING_DAYS,
+            "channels" | "members" => CHANNELS_WARNING_DAYS,
+            _ => OFFLINE_WARNING_DAYS,
+        };
+        // Computed lazily: this check runs with every `status`.
+        let hint = || {
+            let can_sign = || trusted.signers(&role).is_some_and(|signers| keys.can_sign(&signers));
+            match role.as_str() {
+                _ if is_online(&role) || can_sign() => {
+                    "a seed that has its keys signs it again while it runs, and with each release".to_owned()
+                }
+                "root" => "updraft root draft --renew --output FILE".to_owned(),
+                name => format!("updraft targets draft --role {name} --renew --output FILE"),
+            }
+        };
+        let days = left_s / DAY_S;
+        if left_s <= 0 {
+            found.problem(format!("{role} metadata expired at {expires}; {}", expiry_advice(now)), hint());
+        } else if days < warning_days {
+            found.warn(format!("{role} metadata expires in {days} days, at {expires}"), hint());
+        } else {
+            found.ok(format!("{role} metadata is valid for {days} days"));
+        }
+    }
+}
+
+/// Checks for keys that should be kept offline, but are still stored on this machine beside the online keys.
+pub(crate) fn check_offline_keys(keys: &KeyStore, trusted: &TrustedMetadata, found: &mut FindingList) {
+    match keys.local_offline_keys(trusted) {
+        Err(error) => {
+            found.problem(format!("the keys cannot be listed: {error}"), "check the directory's owner and mode");
+        }
+        Ok(here) if here.is_empty() => found.ok("no offline key is on this machine"),
+        Ok(here) => {
+            let names: Vec<String> = here.iter().map(|(role, label)| format!("{role}: {label}.pem")).collect();
+            let text = format!(
+                "the offline keys ({}) belong on another machine, and are here, in {}: whoever takes over this machine can publish with them",
+                names.join(", "),
+                keys.directory().display()
+            );
+            found.warn(text, "move them away: updraft key export NAME --output FILE --move");
+        }
     }
 }
 
@@ -368,19 +395,28 @@ fn online_keys(facts: &NodeFacts<'_>, found: &mut FindingList) {
     if !facts.is_seed() {
         return;
     }
-    let missing = conditions::missing_keys(&facts.keys, &view.trusted);
-    if let Err(error) = facts.keys.check_online(&view.trusted) {
-        found.problem(error.to_string(), "");
-    } else if missing.is_empty() {
+    let mut wrong = missing_key_warnings(&facts.keys, &view.trusted);
+    wrong.extend(facts.keys.check_online(&view.trusted).err().map(|error| error.to_string()));
+    if wrong.is_empty() {
         found.ok("the seed has the keys that it needs to sign by itself");
     }
-    found.unreported(facts, missing);
+    for text in wrong {
+        found.problem(text, "");
+    }
 }
 
+/// Checks whether a seed signs, and reports what it waits for and which releases it lacks.
 fn signing(facts: &NodeFacts<'_>, found: &mut FindingList) {
     if let Some(status) = facts.status() {
-        if status.signing.is_some() && !facts.reports(ConditionKind::SigningBlocked) {
-            found.ok("the seed signs");
+        let Some(SigningView { state, reason }) = &status.signing else { return };
+        let reason = reason.clone().unwrap_or_default();
+        match state {
+            SigningState::Ready => found.ok("the seed signs"),
+            SigningState::Waiting => found.warn(format!("the seed signs nothing yet: {reason}"), ""),
+            SigningState::Refused => found.problem(reason, ""),
+        }
+        for warning in status.warnings.iter().filter(|warning| warning.starts_with(trust::MISSING_PREFIX)) {
+            found.warn(warning, "if no machine has them any more, do not roll back to these releases");
         }
     } else if facts.is_copy {
         found.warn(
@@ -413,9 +449,6 @@ fn sizes(facts: &NodeFacts<'_>, found: &mut FindingList) {
 }
 
 fn clock(facts: &NodeFacts<'_>, found: &mut FindingList) {
-    if facts.reports(ConditionKind::ClockUntrusted) {
-        return;
-    }
     let Some(timestamp) = facts.view.as_ref().and_then(|view| view.trusted.timestamp()) else { return };
     match timestamp.signed_at.filter(|signed_at| *signed_at > facts.now) {
         Some(signed_at) => found.problem(
@@ -426,62 +459,49 @@ fn clock(facts: &NodeFacts<'_>, found: &mut FindingList) {
     }
 }
 
-fn catalog(facts: &NodeFacts<'_>, found: &mut FindingList) {
-    if let Some(view) = &facts.view {
-        found.unreported(facts, conditions::of_catalog(view));
+fn equivocations(facts: &NodeFacts<'_>, found: &mut FindingList) {
+    for contradiction in facts.view.iter().flat_map(|view| &view.contradictions) {
+        let hint = "replace that key: updraft key rotate ROLE --new NAME; docs/how-to/rotate-a-key.md says more";
+        found.problem(alarm(contradiction), hint);
     }
 }
 
-fn reported_conditions(facts: &NodeFacts<'_>, found: &mut FindingList) {
-    for condition in &facts.reported {
-        found.condition(condition.clone());
+fn refused_targets(facts: &NodeFacts<'_>, found: &mut FindingList) {
+    for text in facts.view.iter().flat_map(|view| trust::refused_targets(view)) {
+        found.warn(text, "publish a corrected release, or update this node");
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use updraft_api::test_util::sample_status;
-
     use super::*;
-    use crate::runtime::startup::open::NodeStorage;
 
-    /// The conditions among the findings of a new seed, which has its offline keys on the disk.
-    fn conditions_found(liveness: NodeLiveness) -> Vec<(ConditionKind, FindingLevel)> {
+    fn expiry_of(days: i64) -> Vec<(Severity, String)> {
         let directory = tempfile::tempdir().expect("a directory");
-        NodeStorage::create(directory.path(), &["app".parse().expect("a name")]).expect("made");
-        let findings = run_checks(directory.path(), liveness).findings;
-        findings.into_iter().filter_map(|finding| Some((finding.kind?, finding.level))).collect()
+        let product = "app".parse().expect("a name");
+        crate::runtime::startup::open::NodeStorage::create(directory.path(), &[product]).expect("made");
+        let view = inspect::read(directory.path()).expect("verifies").expect("made").view;
+        let mut found = FindingList::default();
+        let nobody = KeyStore::at(directory.path().join("nowhere"));
+        check_expiry(&nobody, &view.trusted, wall_clock().plus_days(days), &mut found);
+        found.all.into_iter().map(|finding| (finding.level, finding.text)).collect()
+    }
+
+    fn level(findings: &[(Severity, String)], role: &str) -> Severity {
+        findings.iter().find(|(_, text)| text.starts_with(&format!("{role} "))).expect("every role is told").0
     }
 
     #[test]
-    fn every_condition_of_the_node_is_one_finding() {
-        let conditions = vec![
-            ConditionKind::TicketExpiry.warning(""),
-            ConditionKind::OfflineKeysPresent.warning(""),
-            ConditionKind::Unknown.problem(""),
-        ];
-        let status = StatusView { conditions, ..sample_status() };
-        let expected = [
-            (ConditionKind::TicketExpiry, FindingLevel::Warning),
-            (ConditionKind::OfflineKeysPresent, FindingLevel::Warning),
-            (ConditionKind::Unknown, FindingLevel::Problem),
-        ];
-        assert_eq!(conditions_found(NodeLiveness::Running(Box::new(status))), expected);
-    }
-
-    #[test]
-    fn a_stopped_node_has_the_conditions_of_its_disk() {
-        assert_eq!(
-            conditions_found(NodeLiveness::Stopped),
-            [(ConditionKind::OfflineKeysPresent, FindingLevel::Warning)]
-        );
-    }
-
-    #[test]
-    fn a_node_that_reports_only_sentences_is_understood() {
-        let status = StatusView { conditions: Vec::new(), second_seed: Some("another".to_owned()), ..sample_status() };
-        let found = conditions_found(NodeLiveness::Running(Box::new(status)));
-        assert!(found.contains(&(ConditionKind::SecondSeed, FindingLevel::Problem)));
-        assert!(found.contains(&(ConditionKind::Unknown, FindingLevel::Warning)));
+    fn every_role_is_warned_of_well_before_it_expires() {
+        let fresh = expiry_of(0);
+        let soon = expiry_of(306);
+        let late = expiry_of(400);
+        for role in ["root", "targets", "snapshot", "timestamp", "channels", "members", "releases-app"] {
+            assert_eq!(level(&fresh, role), Severity::Ok, "{role}");
+            assert_eq!(level(&late, role), Severity::Problem, "{role}");
+        }
+        assert_eq!(level(&soon, "root"), Severity::Warning);
+        assert_eq!(level(&expiry_of(8), "timestamp"), Severity::Warning);
+        assert_eq!(level(&expiry_of(21), "channels"), Severity::Warning);
     }
 }

@@ -1,40 +1,65 @@
-//! The parts of the daemon that exist only for Updraft 0.2.0, and for the files that its fleets still hold from 0.1.0.
+//! The parts of the program that exist only for the files and nodes of Updraft 0.1.0.
 
-use updraft_api::conditions::{Condition, ConditionKind};
+use std::collections::BTreeMap;
+
+use updraft_api::channels::ChannelsView;
+use updraft_api::publish_request::PublishRequest;
 use updraft_api::views::StatusView;
 use updraft_engine::failover::BackupPosition;
+use updraft_engine::fleet::rollout_summary::RolloutSummary;
+use updraft_engine::peers::peer_of;
+use updraft_protocol::digest::Digest;
+use updraft_protocol::members::ArtifactKey;
+use updraft_protocol::peer::PeerId;
+use updraft_protocol::ticket::Ticket;
 use updraft_protocol::time::UtcTime;
+use updraft_store::state::VouchedKeys;
 
-use crate::conditions::{of_signing, second_seed};
-use crate::runtime::api::views::refusal_text;
-
-/// The second word of the file `node.key`. 0.2.0 takes a file without one for damaged, and replaces the key.
+/// The second word of the file `node.key`. 0.1.0 compares it with the machine's id, unless it is this.
 pub(crate) const ANY_MACHINE: &str = "-";
+
+/// The effect of an assignment with `and` or `except` on a machine with 0.1.0.
+pub const SELECTOR_EFFECT: &str = "will not have the product: Updraft 0.1.0 matches no selector with `and` or `except`";
+/// The note below an empty list of tickets.
+pub const NO_TICKETS_NOTE: &str =
+    "this seed knows no ticket; one that Updraft 0.1.0 has made is listed once a machine has used it";
+/// The machines that follow only a signed pause.
+pub(crate) const UNBRAKED_MACHINES: &str = "machines with Updraft 0.1.0";
+
+/// The note of a recovery that has restricted `count` machines.
+pub fn restricted_note(count: impl std::fmt::Display) -> String {
+    format!(
+        "{count} machines have Updraft 0.1.0, which trusts the thief for ever; they get only Updraft itself until they have updated it"
+    )
+}
 
 /// The position of a backup that 0.1.0 wrote at `time`. Terms follow the wall clock, so the time ranks it among them.
 pub(crate) fn backup_position(time: UtcTime) -> BackupPosition {
     BackupPosition { term: u64::try_from(time.unix()).unwrap_or(0), serial: 0 }
 }
 
-/// The conditions of a node with 0.2.0, which reports only sentences. It may still run after an update of its package.
-pub(crate) fn conditions(status: &StatusView) -> Vec<Condition> {
-    let mut found = Vec::new();
-    found.extend(status.second_seed.clone().map(second_seed));
-    found.extend(status.refused.map(|refusal| ConditionKind::NotAdmitted.problem(refusal_text(refusal))));
-    found.extend(status.signing.clone().and_then(of_signing));
-    if let Some(failover) = &status.failover {
-        found.extend(failover.conditions());
-    }
-    let prefixes = [
-        ("the offline keys ", ConditionKind::OfflineKeysPresent),
-        ("the files of ", ConditionKind::ReleasesMissing),
-        ("alarms cannot be sent to ", ConditionKind::NotifyFailed),
-    ];
-    for warning in &status.warnings {
-        if !found.iter().any(|known| known.message.ends_with(warning)) {
-            let matching = prefixes.iter().find(|(prefix, _)| warning.starts_with(prefix));
-            found.push(matching.map_or(ConditionKind::Unknown, |(_, kind)| *kind).warning(warning));
+/// The keys that came from a seed of the `ticket`, in place of the vouchers that 0.1.0 did not store.
+pub(crate) fn keys_from_seeds(
+    received: &BTreeMap<Digest, Vec<(PeerId, ArtifactKey)>>,
+    ticket: Option<&Ticket>,
+) -> VouchedKeys {
+    let addresses = ticket.iter().flat_map(|ticket| &ticket.addresses);
+    let seeds: Vec<PeerId> = addresses.filter_map(|address| peer_of(address)).collect();
+    let from_seed =
+        |keys: &[(PeerId, ArtifactKey)]| Some((keys.iter().find(|(from, _)| seeds.contains(from))?.1, None));
+    received.iter().filter_map(|(artifact, keys)| Some((*artifact, from_seed(keys)?))).collect()
+}
+
+/// Adds the offers and their progress to a response of 0.1.0, which may still run after an update of its package.
+pub fn complete_channels(view: &mut ChannelsView, now: UtcTime) {
+    for row in view.channels.iter_mut().filter(|row| row.progress.is_none()) {
+        if row.pointer.clone().apply_to(&mut row.policy).is_ok() {
+            row.progress = Some(RolloutSummary::new(&row.policy, None, false, now));
         }
     }
-    found
+}
+
+/// Removes from `request` what the command has added by itself, if the `node` has 0.1.0 and would refuse it.
+pub fn adapt_publish_request(request: &mut PublishRequest, node: &StatusView) {
+    request.content.take_if(|_| node.version == "0.1.0");
 }

@@ -1,8 +1,7 @@
 //! A running node. The [`runtime`] connects the engine, which decides, with the crates that do the work, and
 //! [`doctor`] diagnoses a node. This crate never prints and parses no arguments: the program `updraft` does.
 
-mod conditions;
 pub mod doctor;
-mod legacy;
+pub mod legacy;
 mod notifier;
 pub mod runtime;

@@ -1,19 +1,16 @@
 //! Delivers alarms to people: runs an operator's command, or posts JSON to a webhook.
 //!
 //! Each target has its own task and a short queue, so a failing target delays neither the node nor other targets.
-//! Each alarm has its own retry time, so one that a target refuses delays no other.
 //! Queued alarms are lost if the node stops; `updraft history` has all alarms.
 
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use reqwest::header::CONTENT_TYPE;
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
-use tokio_util::sync::{CancellationToken, DropGuard};
-use updraft_api::conditions::{Condition, ConditionKind};
+use tokio_util::sync::CancellationToken;
 use updraft_config::notify::NotifyTarget;
 use updraft_http::http_client::{LazyClient, describe_error};
 use updraft_platform::command::{CommandSpec, run};
@@ -30,10 +27,8 @@ const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(900);
 /// An alarm that cannot be delivered for this long is dropped.
 const DELIVERY_DEADLINE: Duration = Duration::from_secs(86_400);
-/// Time that an alarm waits for the first attempt of the one before it. A target that works gets alarms in order.
-const ORDER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum number of alarms that are retried for one target. Beyond it, the oldest is dropped.
-const MAX_RETRIED: usize = 64;
+/// Prefix of every warning from [`Notifier::errors`].
+pub(crate) const ERROR_PREFIX: &str = "alarms cannot be sent to ";
 
 #[derive(Debug, Clone)]
 pub(crate) struct AlarmMessage {
@@ -52,27 +47,7 @@ pub(crate) struct Notifier(Vec<AlarmQueue>);
 #[derive(Debug)]
 struct AlarmQueue {
     alarms: mpsc::Sender<Arc<AlarmMessage>>,
-    sender: Arc<AlarmSender>,
-}
-
-/// Delivers alarms to one target.
-#[derive(Debug)]
-struct AlarmSender {
-    target: NotifyTarget,
-    directory: PathBuf,
-    client: LazyClient,
-    /// Allows one retry at a time, so that a target that has come back gets no burst.
-    retry_slot: Semaphore,
-    /// The alarms that the target has not accepted, by their sequence numbers.
-    failed: Mutex<BTreeMap<u64, FailedAlarm>>,
-}
-
-#[derive(Debug)]
-struct FailedAlarm {
-    reason: String,
-    deadline: Instant,
-    /// Ends the retries when this entry is removed.
-    _retries: DropGuard,
+    error: Arc<Mutex<Option<String>>>,
 }
 
 impl Notifier {
@@ -80,15 +55,13 @@ impl Notifier {
     pub(crate) fn start(targets: &[NotifyTarget], directory: &Path, stop: &CancellationToken) -> Self {
         let start = |target: &NotifyTarget| {
             let (alarms, queue) = mpsc::channel(QUEUE_CAPACITY);
-            let sender = Arc::new(AlarmSender {
-                target: target.clone(),
-                directory: directory.to_owned(),
-                client: LazyClient::default(),
-                retry_slot: Semaphore::new(1),
-                failed: Mutex::default(),
-            });
-            spawn(stop.clone().run_until_cancelled_owned(Arc::clone(&sender).deliver_all(queue, stop.clone())));
-            AlarmQueue { alarms, sender }
+            let error = Arc::new(Mutex::new(None));
+            let target = target.clone();
+            let directory = directory.to_owned();
+            let error_sender = Arc::clone(&error);
+            let work = async move { deliver_all(&target, &directory, queue, &error_sender).await };
+            spawn(stop.clone().run_until_cancelled_owned(work));
+            AlarmQueue { alarms, error }
         };
         Self(targets.iter().map(start).collect())
     }
@@ -103,71 +76,36 @@ impl Notifier {
         }
     }
 
-    /// A condition for each target that has not accepted an alarm.
-    pub(crate) fn conditions(&self) -> Vec<Condition> {
-        self.0.iter().filter_map(|queue| queue.sender.condition()).collect()
+    /// The current error of each failing target.
+    pub(crate) fn errors(&self) -> Vec<String> {
+        let errors = self.0.iter().filter_map(|target| lock(&target.error).clone());
+        errors.collect()
     }
 }
 
-impl AlarmSender {
-    fn condition(&self) -> Option<Condition> {
-        let failed = lock(&self.failed);
-        let (_, newest) = failed.last_key_value()?;
-        let message = format!("alarms cannot be sent to {}: {}", self.target, newest.reason);
-        let hint = "correct [[notify]] in updraft.toml, and restart the node";
-        Some(ConditionKind::NotifyFailed.warning(message).with_hint(hint))
-    }
-
-    async fn deliver_all(self: Arc<Self>, mut queue: mpsc::Receiver<Arc<AlarmMessage>>, stop: CancellationToken) {
-        let mut number = 0;
-        while let Some(alarm) = queue.recv().await {
-            number += 1;
-            let (attempting, attempted) = oneshot::channel::<()>();
-            let sender = Arc::clone(&self);
-            let cancel = stop.child_token();
-            spawn(cancel.clone().run_until_cancelled_owned(async move {
-                let result = sender.attempt(number, &alarm).await;
-                drop(attempting);
-                if let Err(reason) = result {
-                    let deadline = Instant::now() + DELIVERY_DEADLINE;
-                    sender.add_failed(number, FailedAlarm { reason, deadline, _retries: cancel.drop_guard() });
-                    sender.retry(number, &alarm, deadline).await;
-                }
-            }));
-            // The next alarm follows whatever the outcome.
-            let _ = timeout(ORDER_TIMEOUT, attempted).await;
-        }
-    }
-
-    async fn attempt(&self, number: u64, alarm: &AlarmMessage) -> Result<(), String> {
-        let result = send(&self.target, &self.client, &self.directory, alarm).await;
-        match &result {
-            // An alarm that was given up stays a condition until the target accepts another.
-            Ok(()) => lock(&self.failed).retain(|other, failed| *other != number && Instant::now() < failed.deadline),
-            Err(reason) => tracing::warn!(kind = alarm.kind, "alarms cannot be sent to {}: {reason}", self.target),
-        }
-        result
-    }
-
-    fn add_failed(&self, number: u64, alarm: FailedAlarm) {
-        let mut failed = lock(&self.failed);
-        failed.insert(number, alarm);
-        if failed.len() > MAX_RETRIED {
-            failed.pop_first();
-            tracing::warn!("too many alarms wait for {}; the oldest is not sent", self.target);
-        }
-    }
-
-    async fn retry(&self, number: u64, alarm: &AlarmMessage, deadline: Instant) {
+async fn deliver_all(
+    target: &NotifyTarget,
+    directory: &Path,
+    mut queue: mpsc::Receiver<Arc<AlarmMessage>>,
+    error: &Mutex<Option<String>>,
+) {
+    let client = LazyClient::default();
+    while let Some(alarm) = queue.recv().await {
+        let started = Instant::now();
         let mut backoff = INITIAL_BACKOFF;
-        while Instant::now() < deadline {
+        loop {
+            let result = send(target, &client, directory, &alarm).await;
+            let failed = result.err().map(|reason| format!("{ERROR_PREFIX}{target}: {reason}"));
+            let is_done = failed.is_none() || started.elapsed() >= DELIVERY_DEADLINE;
+            if let Some(failed) = &failed {
+                tracing::warn!("{failed}");
+            }
+            *lock(error) = failed;
+            if is_done {
+                break;
+            }
             sleep(backoff).await;
             backoff = (backoff * 2).min(MAX_BACKOFF);
-            let _slot = self.retry_slot.acquire().await;
-            let Err(reason) = self.attempt(number, alarm).await else { return };
-            if let Some(failed) = lock(&self.failed).get_mut(&number) {
-                failed.reason = reason;
-            }
         }
     }
 }
@@ -228,7 +166,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_alarm_is_posted_again_until_it_is_accepted() {
+    async fn an_alarm_is_posted_again_until_it_is_accepted_and_in_order() {
         let (sender, mut received) = mpsc::channel(16);
         let accepts = Arc::new(AtomicBool::new(false));
         let is_open = Arc::clone(&accepts);
@@ -245,46 +183,14 @@ mod tests {
         let target = NotifyTarget::Url(url.parse().expect("a URL"));
         let notifier = Notifier::start(&[target], Path::new("/"), &stop);
         notifier.notify(alarm(1));
-        let error = until_found("the failure is shown", async || notifier.conditions().pop()).await;
-        assert_eq!(error.kind, ConditionKind::NotifyFailed);
-        assert!(error.message.contains("503") && !error.message.contains("secret"), "{error}");
+        notifier.notify(alarm(2));
+        let error = until_found("the failure is shown", async || notifier.errors().pop()).await;
+        assert!(error.starts_with(ERROR_PREFIX) && error.contains("503") && !error.contains("secret"), "{error}");
         accepts.store(true, Ordering::SeqCst);
-        assert_eq!(received.recv().await, Some(alarm(1).json));
-        until_found("the failure is over", async || notifier.conditions().is_empty().then_some(())).await;
-        stop.cancel();
-    }
-
-    #[tokio::test]
-    async fn alarms_that_are_refused_or_hang_delay_no_others() {
-        let (sender, mut received) = mpsc::channel(16);
-        let response = move |body: String| {
-            let sender = sender.clone();
-            async move {
-                if body == alarm(0).json {
-                    return StatusCode::BAD_REQUEST;
-                }
-                if body == alarm(1).json {
-                    std::future::pending::<()>().await;
-                }
-                sender.send(body).await.expect("the test listens");
-                StatusCode::OK
-            }
-        };
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let url = format!("http://{}/", listener.local_addr().expect("bound"));
-        tokio::spawn(async move { axum::serve(listener, axum::Router::new().route("/", post(response))).await });
-
-        let stop = CancellationToken::new();
-        let notifier = Notifier::start(&[NotifyTarget::Url(url.parse().expect("a URL"))], Path::new("/"), &stop);
-        let queue = &notifier.0[0];
-        for number in std::iter::repeat_n(0, MAX_RETRIED + 1).chain([1, 2, 3]) {
-            queue.alarms.send(Arc::new(alarm(number))).await.expect("it runs");
+        for number in [1, 2] {
+            assert_eq!(received.recv().await, Some(alarm(number).json));
         }
-        for number in [2, 3] {
-            assert_eq!(timeout(SEND_TIMEOUT, received.recv()).await, Ok(Some(alarm(number).json)));
-        }
-        assert_eq!(lock(&queue.sender.failed).len(), MAX_RETRIED);
-        assert_eq!(notifier.conditions().len(), 1, "a success hides no refusal");
+        until_found("the failure is over", async || notifier.errors().is_empty().then_some(())).await;
         stop.cancel();
     }
 

@@ -17,12 +17,13 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use updraft_api::messages::ErrorBody;
 use updraft_api::views::SubscriptionView;
-use updraft_config::StartupConfig;
+use updraft_config::NodeConfig;
+use updraft_engine::Engine;
 use updraft_engine::io::{
     Actor, DeviceInput, Effect, EventKind, HoldChange, Input, InstallEffect, LiveSettings, NodeEvent, Now,
     OperatorCommand, SwarmEffect, SwarmInput,
 };
-use updraft_engine::{Engine, EngineSnapshot};
+use updraft_engine::metadata::catalog::CatalogView;
 use updraft_gateway::ServedRepository as _;
 use updraft_network::swarm::{SwarmCounters, SwarmHandle, SwarmSender};
 use updraft_network::web_seeds::WebSeedClients;
@@ -36,7 +37,6 @@ use self::event_loop::{EventLoop, LoopStep};
 use self::install::directories::{InstallJob, InstallWorkers};
 use self::install::journal::PersistResult;
 use self::monitoring::alarms;
-use self::monitoring::conditions::ConditionMonitor;
 use self::monitoring::events::EventLog;
 use self::monitoring::trace;
 use self::startup::open::{NodeStorage, wall_clock};
@@ -75,7 +75,7 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 const METRICS_INTERVAL: Duration = Duration::from_secs(1);
 
 struct Runtime {
-    config: StartupConfig,
+    config: NodeConfig,
     /// Whether the node uses the network and acts by itself. An offline node only serves local calls.
     is_online: bool,
     peer_id: PeerId,
@@ -97,18 +97,15 @@ struct Runtime {
     event_loop: EventLoop,
     /// The actor of the step that is running; empty between steps.
     actor: Arc<Actor>,
-    /// Whether the step that is running has described a change in the audit trail.
-    is_audited: bool,
     /// The number of installs and rollbacks that operators have requested.
     request_count: u64,
     remote_calls: api::remote::RemoteCalls,
-    monitor: ConditionMonitor,
+    expiry: alarms::NextExpiryCheck,
     disk: usage::DiskUsage,
     lifetime: traffic::LifetimeTraffic,
     events: EventLog,
     http_backend: Arc<HttpBackend>,
-    /// The snapshot that the HTTP server has, to notice a change without its lock.
-    served: EngineSnapshot,
+    served_catalog: Option<Arc<CatalogView>>,
     listening: watch::Sender<Vec<String>>,
     http: Option<SocketAddr>,
     started: Instant,
@@ -199,7 +196,7 @@ impl Runtime {
         self.input(Input::Tick).await;
         self.share_uplink().await;
         self.check_suspects().await;
-        self.monitor_conditions().await;
+        self.warn_of_expiry();
         self.measure_disk();
         self.track_traffic().await;
     }
@@ -246,11 +243,13 @@ impl Runtime {
     }
 
     /// Applies the settings that need no restart.
-    async fn configure(&mut self, settings: LiveSettings) {
+    async fn configure(&mut self, config: NodeConfig) {
+        let started_with = &self.config.settings;
+        let LiveSettings { keep_releases, max_peers, gone_after_s, .. } = *started_with;
+        let site = started_with.site.clone();
+        let settings = LiveSettings { keep_releases, max_peers, site, gone_after_s, ..config.settings };
+        self.http_backend.set(|snapshot| snapshot.labels.clone_from(&settings.labels));
         self.input(Input::Configure(Box::new(settings))).await;
-        if let Some(lease) = &self.event_loop.lease {
-            lease.set_name(self.engine.name());
-        }
     }
 
     /// Passes the bytes sent over HTTP to the engine, and gives the HTTP server its share of the upload limit.
@@ -347,7 +346,8 @@ impl Runtime {
                     self.installs.abandon(&directory, transaction);
                 }
                 if matches!(effect, InstallEffect::Activate { .. }) && self.config.containers.is_some() {
-                    let job = InstallJob::DescribeMachine(self.engine.name().cloned(), self.engine.labels().clone());
+                    let settings = self.engine.settings();
+                    let job = InstallJob::DescribeMachine(settings.name.clone(), settings.labels.clone());
                     self.install_step(&directory, job).await;
                 }
                 self.install_step(&directory, InstallJob::Install(effect)).await;
@@ -435,21 +435,26 @@ impl Runtime {
         }
         let message = self.events.add(&event, &self.actor, now);
         if event.kind.is_alarm() {
-            self.notifier.notify(alarms::alarm(self.engine.name(), &message));
+            self.notifier.notify(alarms::alarm(self.config.settings.name.as_ref(), &message));
         }
         // The outcome of an install is written to the history together with the state that it changes.
         let written = matches!(event.kind, EventKind::Installed | EventKind::RolledBack | EventKind::InstallFailed);
         if event.kind.is_history() && !written {
-            self.is_audited |= !self.actor.is_empty() && !event.kind.is_alarm();
             self.disk_job(DiskJob::History { event, by: self.actor.clone(), at: now }).await;
         }
     }
 
-    /// Passes the engine's snapshot to the HTTP server, if it has changed.
+    /// Passes the engine's current catalog to the HTTP server, if the catalog has changed.
     fn refresh_view(&mut self) {
-        if !self.engine.is_current(&self.served) {
-            self.served = self.engine.snapshot();
-            self.http_backend.set(|snapshot| snapshot.engine.clone_from(&self.served));
+        let view = self.engine.braked_catalog();
+        let same = match (view, &self.served_catalog) {
+            (Some(view), Some(shown)) => Arc::ptr_eq(view, shown),
+            (None, None) => true,
+            _ => false,
+        };
+        if !same {
+            self.served_catalog = view.cloned();
+            self.http_backend.set(|snapshot| snapshot.view.clone_from(&self.served_catalog));
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The engine of one node: takes an input, passes it to the parts that it concerns, and collects their effects.
 //!
 //! The sibling modules each decide one thing and know nothing of the others. The features that need several of them
-//! are here, by subject: [`network`], [`trust`], [`downloads`], [`rollout`], [`members`], [`seed`] and [`pushes`].
+//! are here, by subject: [`network`], [`trust`], [`downloads`], [`rollout`], [`members`] and [`pushes`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +12,6 @@ use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::Manifest;
 use updraft_protocol::names::Platform;
-use updraft_protocol::node_status::Labels;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::release::Release;
 use updraft_protocol::ticket::Ticket;
@@ -26,18 +25,18 @@ use self::pushes::PushState;
 use self::rollout::assigned::AssignmentState;
 use self::rollout::blockers::BlockerTracker;
 use self::rollout::brakes::BrakeTable;
+use self::rollout::fleet::FleetTracker;
 use self::rollout::node_status::StatusReporter;
+use self::rollout::progress::RolloutTracker;
 use self::rollout::turns::TurnState;
-use self::seed::SeedState;
 use self::ticks::TickSchedule;
 use self::trust::signing::ReportedConditions;
-use crate::fleet::counters::FleetCounters;
 use crate::fleet::devices::DeviceRegistry;
 use crate::install::maintenance::OwnWindows;
 use crate::install::{Recovered, Subscription, SubscriptionSpec};
 use crate::io::{
-    DeviceInput, Effect, EventKind, FixedSettings, Input, LeaseStatus, LiveSettings, MembershipRecord, NodeEvent, Now,
-    PeerBan, SavedState, SwarmEffect,
+    DeviceInput, Effect, EventKind, Input, LeaseStatus, LiveSettings, MembershipRecord, NodeEvent, Now, PeerBan,
+    SavedState, SwarmEffect,
 };
 use crate::metadata::catalog::{Catalog, CatalogError};
 use crate::metadata::memory::MetadataMemory;
@@ -56,17 +55,16 @@ mod operator;
 mod pushes;
 mod reconcile;
 mod rollout;
-mod seed;
 mod ticks;
 mod trust;
 mod views;
 
 pub use self::downloads::retention::InventoryEntry;
 pub use self::downloads::web_seeds::WebSeedView;
+pub use self::members::{check_terms, terms_text};
 pub use self::pushes::PushReadiness;
-pub use self::seed::{check_terms, terms_text};
 pub use self::trust::signing::SigningReadiness;
-pub use self::views::{EngineSnapshot, PeerView, UpdateClient};
+pub use self::views::{PeerView, UpdateClient};
 
 /// Number of faults of a peer after which its session is closed. A single fault may be an honest mistake.
 const MAX_FAULTS: u32 = 8;
@@ -103,7 +101,6 @@ pub struct EngineConfig {
     pub installs_assigned: bool,
     /// The address of this node's HTTP server, if it has one. Its clients need whole artifacts.
     pub http: Option<std::net::SocketAddr>,
-    pub fixed: FixedSettings,
     /// Settings that can change while the node runs.
     pub settings: LiveSettings,
 }
@@ -177,12 +174,8 @@ pub struct Engine {
     limited: RateLimitCounts,
     limits: limits::ActiveLimits,
     windows: OwnWindows,
-    /// [`Engine::labels`].
-    labels: Arc<Labels>,
-    /// `None` unless this node is the seed.
-    seed: Option<SeedState>,
-    fleet_counters: FleetCounters,
-    fleet_scan_at_ms: u64,
+    fleet: FleetTracker,
+    rollouts: RolloutTracker,
     devices: DeviceRegistry,
     status: StatusReporter,
     blockers: BlockerTracker,
@@ -213,7 +206,7 @@ fn resign_after_s(rng: &mut SmallRng) -> i64 {
 
 fn known_peers(config: &EngineConfig, stored: &[(PeerId, Vec<String>)], rng: SmallRng) -> PeerManager {
     let mut peers = PeerManager::new(config.me.clone(), rng);
-    peers.set_limits(config.fixed.max_peers, config.is_seed);
+    peers.set_limits(config.settings.max_peers, config.is_seed);
     if let Some(ticket) = &config.ticket {
         peers.add_ticket_addresses(&ticket.addresses);
     }
@@ -271,10 +264,8 @@ impl Engine {
             limited: RateLimitCounts::default(),
             limits: limits::ActiveLimits::new(config.settings.limits.clone()),
             windows: config.settings.maintenance.of_node(config.me.as_bytes()),
-            labels: Arc::default(),
-            seed: config.is_seed.then(SeedState::default),
-            fleet_counters: FleetCounters::default(),
-            fleet_scan_at_ms: 0,
+            fleet: FleetTracker::default(),
+            rollouts: RolloutTracker::default(),
             devices: DeviceRegistry::default(),
             status: StatusReporter::default(),
             blockers: BlockerTracker::default(),
@@ -380,11 +371,13 @@ impl Engine {
 
     /// Applies changed settings.
     fn configure(&mut self, settings: LiveSettings, now: Now) {
+        self.peers.set_limits(settings.max_peers, self.config.is_seed);
         self.windows = settings.maintenance.of_node(self.config.me.as_bytes());
         self.fetch.set_budget(settings.egress_budget_percent);
         self.limits.replace(settings.limits.clone());
+        let labels = settings.labels.clone();
         self.config.settings = settings;
-        self.merge_labels();
+        self.set_own_labels(labels);
         self.apply_limits(now);
     }
 
@@ -392,15 +385,14 @@ impl Engine {
     fn restore_saved(&mut self, saved: SavedState, now: Now) {
         self.retention.pins.extend(saved.pins);
         self.add_damaged(saved.damaged);
-        if let Some(seed) = &mut self.seed {
-            seed.restore(saved.nodes, saved.turns, now.wall);
-        }
+        self.fleet.registry.restore(saved.nodes, now.wall);
         self.restore_tickets(saved.tickets);
         self.restore_overrides(saved.overrides);
         self.forget_revoked();
         if saved.is_copy || self.is_recovered_copy() {
             self.mark_restored(now);
         }
+        self.turns.granted = saved.turns;
         self.devices.restore(saved.devices);
         self.review_members(now);
     }

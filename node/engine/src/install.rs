@@ -276,7 +276,7 @@ impl Subscription {
             (AttemptState::Fetching { .. }, _) => format!("fetching {version}"),
             _ if self.spec.directory.is_none() => "held and served".to_owned(),
             (AttemptState::Unpacking { .. } | AttemptState::Unpacked { .. }, _) => format!("unpacking {version}"),
-            (AttemptState::Stepping { step }, _) => format!("running the step {step} for {version}"),
+            (AttemptState::Stepping { step, .. }, _) => format!("running the step {step} for {version}"),
             (AttemptState::Starting { .. }, _) => format!("starting {version}"),
             (AttemptState::Probation { .. }, _) => format!("{version} is on probation"),
             (_, Some(reason)) => format!("rolling back to {version}: {reason}"),

@@ -31,7 +31,7 @@ mod zone;
 
 pub use self::activation::{
     Activation, ActivationSettings, DEFAULT_MAX_ATTEMPTS, HealthPolicy, HealthProbe, PreInstallHook, ReleaseStep,
-    ServiceCapabilities, StartMethod, StepSettings,
+    StartMethod, StepSettings,
 };
 pub use self::command::{OperatorCommand, RollbackOptions};
 pub use self::device::{DeviceInput, DeviceKey, DeviceRecord, DeviceReport};
@@ -53,7 +53,7 @@ pub use self::progress::RolloutProgress;
 pub use self::push::{PushEffect, PushInput, PushedRole, SignOutcome};
 pub use self::refusal::CommandRefusal;
 pub use self::register::{MachineChange, TicketChange, TicketRecord, TicketState, WaitingMachine};
-pub use self::settings::{BandwidthLimits, FixedSettings, LiveSettings, MaintenanceSchedule, RateCaps};
+pub use self::settings::{BandwidthLimits, LiveSettings, MaintenanceSchedule, RateCaps};
 pub use self::turn::TurnRecord;
 pub(crate) use self::wall_timer::WallTimer;
 pub use self::window::{InvalidDays, InvalidTimeOfDay, InvalidWindow, TimeOfDay, TimeWindow, Weekdays};

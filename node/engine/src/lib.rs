@@ -31,6 +31,6 @@ pub mod publish;
 pub mod transfer;
 
 pub use self::engine::{
-    Engine, EngineConfig, EngineSnapshot, InventoryEntry, PeerView, PushReadiness, RateLimitCounts, RestoredState,
-    SigningReadiness, UpdateClient, WebSeedView, check_terms, terms_text,
+    Engine, EngineConfig, InventoryEntry, PeerView, PushReadiness, RateLimitCounts, RestoredState, SigningReadiness,
+    UpdateClient, WebSeedView, check_terms, terms_text,
 };

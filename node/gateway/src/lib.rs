@@ -64,11 +64,12 @@ use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 pub use update::UpdateQuery;
 pub use update::{UpdateOffer, UpdateResponse};
 use updraft_engine::io::DeviceKey;
 use updraft_http::admission::AdmissionResponse;
-use updraft_http::connections::{ConnectionSlot, ConnectionTable, Listener, StallGuard};
+use updraft_http::connections::{ConnectionSlot, ConnectionTable, StallGuard};
 use updraft_platform::tasks::{blocking, spawn};
 use updraft_protocol::digest::Digest;
 use updraft_protocol::members::{ArtifactKey, Refusal, Signed, TicketClaims};
@@ -104,6 +105,9 @@ const RETRY_AFTER_S: u64 = 60;
 
 /// Grace period for open requests at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Backoff after a failed accept, so that a lack of descriptors does not become a busy loop.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Interval between attempts to bind an address that this machine does not have yet.
 const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(10);
@@ -318,22 +322,38 @@ fn routes(repository: SharedRepository, route_set: RouteSet) -> Router {
 }
 
 /// Accepts connections and serves `routes` until `shutdown`, with a limit on connections and with timeouts.
-pub async fn accept(listener: impl Listener, routes: Router, shutdown: CancellationToken) {
-    let serve = |stream, client, slot| {
-        let routes = match client {
-            Some(client) => routes.clone().layer(Extension(ClientAddr(client))),
-            None => routes.clone(),
+pub async fn accept(listener: TcpListener, routes: Router, shutdown: CancellationToken) {
+    let slots = ConnectionTable::new(MAX_CONNECTIONS);
+    let connections = TaskTracker::new();
+    loop {
+        let accepted = tokio::select! {
+            () = shutdown.cancelled() => break,
+            accepted = listener.accept() => accepted,
         };
-        serve_connection(stream, slot, routes, shutdown.clone())
-    };
-    let connections = ConnectionTable::new(MAX_CONNECTIONS).accept(listener, &shutdown, serve).await;
+        match accepted {
+            Ok((stream, address)) => {
+                // Small responses are sent at once. A failure here costs time, not correctness.
+                let _ = stream.set_nodelay(true);
+                let client = address.ip().to_canonical();
+                let routes = routes.clone().layer(Extension(ClientAddr(client)));
+                let serving = serve_connection(stream, slots.add(Some(client)), routes, shutdown.clone());
+                spawn(connections.track_future(serving));
+            }
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept an HTTP connection");
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
+            }
+        }
+    }
+    drop(listener);
+    connections.close();
     if tokio::time::timeout(DRAIN_TIMEOUT, connections.wait()).await.is_err() {
         tracing::debug!(open = connections.len(), "HTTP connections were still open when the node stopped");
     }
 }
 
 /// Serves `routes` on one connection, until it ends or is evicted, or until `shutdown`.
-async fn serve_connection(
+pub async fn serve_connection(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     slot: ConnectionSlot,
     routes: Router,

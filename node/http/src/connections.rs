@@ -3,26 +3,18 @@
 //! A new connection always gets a slot. If all slots are taken, the longest idle connection of the network with the
 //! most connections is evicted ([`eviction`]). So a few clients cannot lock all others out.
 
-mod listener;
 mod stall;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
-pub use listener::Listener;
 pub use stall::StallGuard;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 use updraft_engine::io::eviction::{self, NetworkPrefixes};
 use updraft_platform::lock::lock;
-use updraft_platform::tasks::spawn;
-
-/// Wait after a failed accept, so that a lack of descriptors does not become a busy loop.
-const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 struct OpenConnection {
@@ -58,31 +50,6 @@ pub struct ConnectionSlot {
 impl ConnectionTable {
     pub fn new(capacity: usize) -> Self {
         Self { capacity, started: Instant::now(), entries: Arc::default() }
-    }
-
-    /// Accepts connections until `shutdown`, and runs `serve` for each in a task of its own. Returns the tasks that
-    /// are still running.
-    pub async fn accept<L: Listener, F: Future<Output = ()> + Send + 'static>(
-        self,
-        mut listener: L,
-        shutdown: &CancellationToken,
-        serve: impl Fn(L::Stream, Option<IpAddr>, ConnectionSlot) -> F,
-    ) -> TaskTracker {
-        let tasks = TaskTracker::new();
-        while let Some(accepted) = shutdown.run_until_cancelled(listener.next_connection()).await {
-            match accepted {
-                Ok((stream, client)) => {
-                    spawn(tasks.track_future(serve(stream, client, self.add(client))));
-                }
-                Err(error) => {
-                    tracing::warn!(%error, "cannot accept a connection");
-                    tokio::time::sleep(ACCEPT_BACKOFF).await;
-                }
-            }
-        }
-        listener.shut_down();
-        tasks.close();
-        tasks
     }
 
     /// Gives a connection from `remote` a slot, and evicts another connection if the table is full.

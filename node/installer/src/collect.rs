@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use updraft_platform::atomic;
 use updraft_platform::dir::Dir;
@@ -16,13 +16,13 @@ use updraft_platform::file::{FileStat, bytes_below};
 use updraft_platform::in_use::in_use;
 use updraft_platform::{link, mounts};
 
+use super::contents::make_dirs;
 use super::kept::KEPT_RELEASES;
-use super::subdirectories::{directories, entries_of_type, make_dirs, newest_first};
 use super::{InstallDir, InstallError, tree_ops};
 
 /// Name prefix of the directories in `staging/` that hold releases being removed. The staging directory of an install
 /// never has this prefix.
-const REMOVAL_PREFIX: &str = "leaving-";
+pub(super) const REMOVAL_PREFIX: &str = "leaving-";
 
 /// The reason for retaining a release tree.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -124,19 +124,6 @@ impl InstallDir {
         outcome.and(self.remove_temp_links()).and(self.prune_kept(KEPT_RELEASES))
     }
 
-    /// Removes the file listings of releases whose directories no longer exist.
-    fn prune_listings(&self) {
-        for entry in fs::read_dir(self.root.join("listings")).into_iter().flatten().flatten() {
-            let name = entry.file_name();
-            let tree = name.to_str().and_then(|name| name.strip_suffix(".json").or(name.strip_suffix(".record")));
-            let is_being_removed = |tree: &str| self.staging(&format!("{REMOVAL_PREFIX}{tree}")).is_dir();
-            if !tree.is_some_and(|tree| self.has_release(tree) || is_being_removed(tree)) {
-                // The next garbage collection tries again.
-                let _ = fs::remove_file(entry.path());
-            }
-        }
-    }
-
     /// Removes the temporary links that interrupted switches of `current` left in the install directory. Temporary
     /// files stay: `updraft launch` may be writing its record through one right now.
     fn remove_temp_links(&self) -> Result<(), InstallError> {
@@ -229,6 +216,33 @@ impl InstallDir {
     pub fn release_names(&self) -> Result<Vec<String>, InstallError> {
         directories(&self.releases())
     }
+}
+
+/// The names of the subdirectories of `directory`, the newest first. Sorted by ctime, which shows when a subdirectory
+/// was moved there. The modification time does not, because it comes from the release's archive.
+pub(super) fn newest_first(directory: &Path) -> Result<Vec<String>, InstallError> {
+    let with_ctime = |name: String| Some((FileStat::at(&directory.join(&name)).ok()?.changed_ns, name));
+    let mut aged: Vec<_> = directories(directory)?.into_iter().filter_map(with_ctime).collect();
+    aged.sort();
+    Ok(aged.into_iter().rev().map(|(_, name)| name).collect())
+}
+
+/// The names of the subdirectories of `directory`, which need not exist. Names that are not UTF-8 are ignored.
+fn directories(directory: &Path) -> Result<Vec<String>, InstallError> {
+    entries_of_type(directory, fs::FileType::is_dir)
+}
+
+/// The names of the entries of one file type in `directory`; none if it is missing.
+fn entries_of_type(directory: &Path, is_kind: fn(&fs::FileType) -> bool) -> Result<Vec<String>, InstallError> {
+    let entries = match fs::read_dir(directory) {
+        Ok(entries) => entries,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        Err(error) => return Err(InstallError::io("read", directory)(error)),
+    };
+    let name =
+        |entry: fs::DirEntry| Ok(is_kind(&entry.file_type()?).then(|| entry.file_name().into_string().ok()).flatten());
+    let names: io::Result<Vec<Option<String>>> = entries.map(|entry| entry.and_then(name)).collect();
+    Ok(names.map_err(InstallError::io("read", directory))?.into_iter().flatten().collect())
 }
 
 #[cfg(test)]

@@ -14,8 +14,8 @@ use updraft_engine::io::{TreeDamage, TreeInspection};
 use updraft_platform::atomic;
 use updraft_platform::dir::{self, Dir};
 
+use super::collect::REMOVAL_PREFIX;
 use super::listing::{ListingDiff, TreeListing};
-use super::subdirectories::make_dirs;
 use super::{InstallDir, InstallError, tree_ops};
 
 /// Maximum number of paths that a message lists. Further paths are only counted.
@@ -34,6 +34,11 @@ fn damage(differences: &ListingDiff) -> Option<TreeDamage> {
     let parts = [describe(&differences.missing, "missing"), describe(&differences.damaged, "damaged by the disk")];
     let text = parts.into_iter().flatten().collect::<Vec<_>>().join("; ");
     (!text.is_empty()).then_some(TreeDamage { is_fatal: false, text })
+}
+
+/// Creates `path` and its missing parents, and syncs them to disk. Directories that already exist are not synced.
+pub(super) fn make_dirs(path: &Path) -> io::Result<()> {
+    if path.is_dir() { Ok(()) } else { atomic::make_dirs(path) }
 }
 
 fn damaged(is_gone: bool, text: String) -> TreeInspection {
@@ -57,6 +62,19 @@ impl InstallDir {
             atomic::write(&path, &serde_json::to_vec(listing)?, 0o644)
         };
         written().map_err(InstallError::io("write", &path))
+    }
+
+    /// Removes the file listings of releases whose directories no longer exist.
+    pub(super) fn prune_listings(&self) {
+        for entry in fs::read_dir(self.root.join("listings")).into_iter().flatten().flatten() {
+            let name = entry.file_name();
+            let tree = name.to_str().and_then(|name| name.strip_suffix(".json").or(name.strip_suffix(".record")));
+            let is_being_removed = |tree: &str| self.staging(&format!("{REMOVAL_PREFIX}{tree}")).is_dir();
+            if !tree.is_some_and(|tree| self.has_release(tree) || is_being_removed(tree)) {
+                // The next garbage collection tries again.
+                let _ = fs::remove_file(entry.path());
+            }
+        }
     }
 
     /// Marks the changes made so far to the current release's files as intended, so that a repair never undoes them.

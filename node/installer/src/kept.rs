@@ -11,7 +11,8 @@ use std::path::PathBuf;
 use updraft_platform::access;
 use updraft_platform::dir::{self, Dir};
 
-use super::subdirectories::{make_dirs, newest_first};
+use super::collect::newest_first;
+use super::contents::make_dirs;
 use super::{InstallDir, InstallError, tree_ops};
 
 /// Number of removed releases for which `kept/` retains the files that programs or people wrote into them.

@@ -14,11 +14,12 @@
 //! Every step may be repeated, and each leaves `current` resolving to a complete tree whatever
 //! happens in the middle of it.
 
+mod activation;
 pub mod collect;
+mod compose;
 pub mod containers;
 mod contents;
 mod health;
-mod hooks;
 mod http;
 pub mod kept;
 pub mod launch_record;
@@ -27,19 +28,16 @@ mod patched;
 mod release_steps;
 mod removal;
 pub mod served;
-mod service;
 mod share;
 mod stage;
-mod subdirectories;
 mod tree_ops;
 
 use std::fs;
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
+pub use activation::{activate, is_system_command, left_running, run_pre_install_hook, started_this_process, stop};
 pub use health::check_health;
-pub use hooks::{is_system_command, left_running, run_pre_install_hook};
-pub use service::{Service, ServiceError};
 use updraft_archive::{ArchiveError, PatchError};
 use updraft_engine::install::Shared;
 use updraft_engine::io::{FailureCause, StepFailure};

@@ -16,8 +16,8 @@ use updraft_engine::io::{ActivationSettings, FailureCause, HookContext, ReleaseS
 use updraft_platform::command::{CommandOutcome, CommandSpec, run_with_input};
 use updraft_platform::service;
 
-use super::hooks::variables;
-use super::{InstallDir, Service, ServiceError};
+use super::InstallDir;
+use super::activation::{self, variables};
 
 /// The lock file in the install directory. It exists only while a command runs, or after its node has ended.
 const LOCK_FILE: &str = "step.lock";
@@ -101,28 +101,19 @@ impl InstallDir {
         if !tree.is_dir() || command(&tree, step, steps).is_none() {
             return (Ok(()), String::new());
         }
-        if step.needs_stopped_service() {
-            match self.stop_for_step(settings).await {
-                Ok(()) => {}
-                // The step may stop the program itself. A refusal would leave the machine without updates.
-                Err(ServiceError::Unsupported) => {
-                    tracing::warn!(%step, product = %context.product, "the node cannot stop the service for this step");
-                }
-                Err(error) => return (Err(error.into()), String::new()),
-            }
+        // These steps change the data, which no release may use meanwhile.
+        let changes_data = matches!(step, ReleaseStep::BeforeStart | ReleaseStep::OnRollback);
+        if changes_data
+            && let Some(activation) = settings.activation.as_ref()
+            && !activation::started_this_process(&self.root, activation)
+            && let Err(reason) = activation::stop(&self.root, activation).await
+        {
+            return (Err(StepFailure { reason, cause: FailureCause::Starter }), String::new());
         }
         let outcome = run(&self.root, &tree, step, steps, context, timeout).await;
         let is_refused = !outcome.was_started && steps.unit.is_some();
         let cause = if is_refused { FailureCause::Starter } else { FailureCause::Release };
         (outcome.result.map_err(|reason| StepFailure { reason, cause }), outcome.output)
-    }
-
-    /// Stops the service, unless that would end this node before the step.
-    async fn stop_for_step(&self, settings: &ActivationSettings) -> Result<(), ServiceError> {
-        match settings.activation.as_ref().map(|activation| Service::new(&self.root, activation)) {
-            Some(service) if !service.started_this_process() => service.stop().await,
-            _ => Err(ServiceError::Unsupported),
-        }
     }
 
     /// Fails if the settings start `releases/<release_dir>`, and cannot run one of its steps. Skipping a migration

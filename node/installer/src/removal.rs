@@ -4,8 +4,8 @@ use std::fs;
 use std::io;
 use std::path::PathBuf;
 
-use updraft_archive::compose::VARIABLES_FILE;
-use updraft_platform::{atomic, link, service};
+use updraft_platform::atomic;
+use updraft_platform::link;
 
 use super::{InstallDir, InstallError};
 
@@ -39,10 +39,6 @@ impl InstallDir {
         self.collect_garbage(&[], 0)?;
         if let Some(name) = self.release_names()?.first() {
             return Err(InstallError::StillUsed { path: self.releases().join(name) });
-        }
-        for name in [service::STEP_SCRIPT, VARIABLES_FILE] {
-            // Only a product with steps, or with containers, has the file.
-            let _ = fs::remove_file(self.root.join(name));
         }
         for name in ["releases", "staging", "listings"].iter().chain(&USER_DATA_DIRS) {
             // A directory that is not empty stays.

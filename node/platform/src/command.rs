@@ -4,21 +4,28 @@
 //! in time may leave processes behind, because that is how a service is started. Those must not write to the inherited
 //! pipes, which are closed when the command ends.
 
+use std::io;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::io::{AsyncRead, AsyncReadExt as _};
+use tokio::process::{Child, Command};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use updraft_protocol::limits::MAX_OUTPUT_BYTES;
 
 use super::access;
-use super::process::{resolve_program, was_terminated};
+use super::process::{ProcessGroup, describe_exit, output_reader, resolve_program, was_terminated};
 use super::service::NOTIFY_VARIABLE;
-use super::subprocess::{KILL_GRACE, OutputTail, Subprocess, SubprocessError};
 
+/// Grace period between TERM and KILL.
+const KILL_GRACE: Duration = Duration::from_secs(2);
 /// Timeout for output that is still in the pipe when the command has ended.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 /// Prefix of the node's own environment variables, which include its passphrases.
 const OWN_ENV_PREFIX: &str = "UPDRAFT_";
+/// Delay before a program whose file is busy (`ETXTBSY`) is tried again.
+const BUSY_RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// A command to run, with its directory, environment and timeout.
 #[derive(Debug)]
@@ -63,6 +70,83 @@ pub struct ServiceHealth {
     pub units: Vec<String>,
 }
 
+/// The last bytes of a stream.
+#[derive(Debug, Default)]
+struct OutputTail(Vec<u8>);
+
+impl OutputTail {
+    fn push(&mut self, bytes: &[u8]) {
+        self.0.extend(bytes);
+        let surplus = self.0.len().saturating_sub(MAX_OUTPUT_BYTES);
+        self.0.drain(..surplus);
+    }
+
+    fn text(self) -> String {
+        let text = String::from_utf8_lossy(&self.0);
+        // Events are read as plain text, so terminal control characters are replaced.
+        text.chars().map(|c| if c.is_control() && c != '\n' { ' ' } else { c }).collect()
+    }
+}
+
+/// Reads from `pipe` into `buffer`, and returns the number of bytes. At the end of the stream, sets `pipe` to `None`.
+/// If `pipe` is already `None`, never completes.
+async fn read_some(pipe: &mut Option<impl AsyncRead + Unpin>, buffer: &mut [u8]) -> usize {
+    let Some(open) = pipe else { return std::future::pending().await };
+    let count = open.read(buffer).await.unwrap_or(0);
+    if count == 0 {
+        *pipe = None;
+    }
+    count
+}
+
+/// The output pipes of a command, and the tail that was read from them.
+struct CommandOutput<Out, Err> {
+    out: Option<Out>,
+    err: Option<Err>,
+    tail: OutputTail,
+}
+
+impl<Out: AsyncRead + Unpin, Err: AsyncRead + Unpin> CommandOutput<Out, Err> {
+    /// Waits for output on either pipe, and appends it to the tail. Cancel safe.
+    async fn read_next(&mut self) {
+        let mut out = [0; 1024];
+        let mut err = [0; 1024];
+        tokio::select! {
+            count = read_some(&mut self.out, &mut out) => self.tail.push(&out[..count]),
+            count = read_some(&mut self.err, &mut err) => self.tail.push(&err[..count]),
+        }
+    }
+}
+
+/// Starts a command in a process group of its own.
+async fn spawn(
+    program: &str,
+    arguments: &[String],
+    spec: &CommandSpec<'_>,
+    input: Stdio,
+    deadline: Instant,
+) -> io::Result<(Child, ProcessGroup)> {
+    let mut command = Command::new(resolve_program(spec.directory, program));
+    command.args(arguments).current_dir(spec.directory);
+    command.stdin(input).stdout(Stdio::piped()).stderr(Stdio::piped());
+    for (name, _) in std::env::vars_os() {
+        if name.to_string_lossy().starts_with(OWN_ENV_PREFIX) || name == NOTIFY_VARIABLE {
+            command.env_remove(name);
+        }
+    }
+    command.envs(spec.variables.iter().map(|(name, value)| (name, value)));
+    loop {
+        match ProcessGroup::start(&mut command) {
+            // A process that another thread starts has a copy of every open file until it runs its program. For a moment
+            // a program that was just unpacked looks as if it was still being written.
+            Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy && Instant::now() < deadline => {
+                sleep(BUSY_RETRY_DELAY).await;
+            }
+            started => return started,
+        }
+    }
+}
+
 /// Runs a command until it exits, or kills it when its timeout expires.
 pub async fn run(spec: &CommandSpec<'_>) -> CommandOutcome {
     run_with_input(spec, Stdio::null()).await
@@ -73,23 +157,10 @@ pub async fn run_with_input(spec: &CommandSpec<'_>, input: Stdio) -> CommandOutc
     let Some((program, arguments)) = spec.command.split_first() else {
         return CommandOutcome::failed("there is no command");
     };
-    let mut command = Command::new(resolve_program(spec.directory, program));
-    command.args(arguments).current_dir(spec.directory);
-    for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with(OWN_ENV_PREFIX) || name == NOTIFY_VARIABLE {
-            command.env_remove(name);
-        }
-    }
-    command.envs(spec.variables.iter().map(|(name, value)| (name, value)));
-    let mut tail = OutputTail::default();
-    let keep_tail = |_, bytes: &[u8]| {
-        tail.push(bytes);
-        Ok(())
-    };
-    let process = Subprocess::new(command, spec.timeout).stdin(input).in_own_group();
-    let result = process.supervise(DRAIN_TIMEOUT, keep_tail).await;
-    match &result {
-        Err(SubprocessError::NotStarted(error)) => {
+    let deadline = Instant::now() + spec.timeout;
+    let (mut child, group) = match spawn(program, arguments, spec, input, deadline).await {
+        Ok(started) => started,
+        Err(error) => {
             let directory = spec.directory.display();
             let is_forbidden = access::is_noexec(&spec.directory.join(program));
             let why =
@@ -97,19 +168,58 @@ pub async fn run_with_input(spec: &CommandSpec<'_>, input: Stdio) -> CommandOutc
             let reason = format!("'{program}' cannot be run in {directory}: {error}{why}");
             return CommandOutcome { was_started: false, ..CommandOutcome::failed(reason) };
         }
+    };
+    let out = child.stdout.take().and_then(output_reader);
+    let err = child.stderr.take().and_then(output_reader);
+    let mut output = CommandOutput { out, err, tail: OutputTail::default() };
+    let status = loop {
+        tokio::select! {
+            // Endless output must not starve the deadline.
+            biased;
+            () = sleep_until(deadline) => break None,
+            status = child.wait() => break Some(status),
+            () = output.read_next() => {}
+        }
+    };
+    let Some(status) = status else {
+        terminate(&mut child, &group).await;
+        let seconds = spec.timeout.as_secs_f64();
+        return CommandOutcome::new(Err(format!("'{program}' did not end within {seconds} s")), output.tail.text());
+    };
+    group.detach();
+    let drain = async {
+        while output.out.is_some() || output.err.is_some() {
+            output.read_next().await;
+        }
+    };
+    // A process that the command started may hold the pipe open for ever.
+    let _ = timeout(DRAIN_TIMEOUT, drain).await;
+    if status.as_ref().is_ok_and(|&status| was_terminated(status)) {
         // A supervisor that stops this node signals all its processes, and the command may end first. A node that is
         // stopped during this wait drops the result, and runs the command again after its restart.
-        Err(SubprocessError::Failed { status, .. }) if was_terminated(*status) => sleep(KILL_GRACE).await,
-        _ => {}
+        sleep(KILL_GRACE).await;
     }
-    CommandOutcome::new(result.map_err(|error| format!("'{program}' {error}")), tail.text())
+    let result = match status {
+        Ok(status) if status.success() => Ok(()),
+        Ok(status) => Err(format!("'{program}' {}", describe_exit(status))),
+        Err(error) => Err(format!("'{program}' cannot be waited for: {error}")),
+    };
+    CommandOutcome::new(result, output.tail.text())
+}
+
+async fn terminate(child: &mut Child, group: &ProcessGroup) {
+    group.terminate();
+    let gone = timeout(KILL_GRACE, child.wait()).await;
+    group.kill();
+    if gone.is_err() {
+        // A process that is stuck in the kernel is not waited for longer.
+        let _ = timeout(KILL_GRACE, child.wait()).await;
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use rustix::process::{Pid, Signal};
-    use tokio::time::{Instant, timeout};
-    use updraft_protocol::limits::MAX_OUTPUT_BYTES;
     use updraft_test_support::{DEADLINE, until_found};
 
     use super::*;

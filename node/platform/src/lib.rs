@@ -6,7 +6,6 @@ pub mod bounded;
 pub mod command;
 mod common;
 pub mod lock;
-pub mod subprocess;
 pub mod target;
 pub mod tasks;
 #[cfg(unix)]

@@ -3,10 +3,9 @@
 //! The model is checked before any image is fetched, by the same rules as on the machines.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::OsStr;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::process::Command;
 
 use serde_json::{Map, Value, json};
 use updraft_archive::ArchiveError;
@@ -21,12 +20,8 @@ use updraft_platform::dir::Dir;
 use updraft_platform::file::{self, FileKind};
 use updraft_protocol::digest::Digest;
 
-use self::images::{ImageRequest, SourceImage, copy_layer, run};
+use super::images::{ImageRequest, SourceImage, copy_layer, run};
 
-mod images;
-
-/// Timeout of a call of Compose, which only reads local files here.
-const COMPOSE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The key of a service that names another source for its image than the registry.
 const SOURCE_KEY: &str = "x-from";
 /// The project under which Compose reads the file. Each machine uses the product's name instead.
@@ -89,10 +84,9 @@ pub struct ComposeSource {
 
 /// Runs `docker compose config` for `file`, with `base` as the project's directory.
 fn compose_config(file: &Path, base: &Path, flags: &[&str]) -> Result<Value, BundleError> {
-    let mut arguments: Vec<&dyn AsRef<OsStr>> = vec![&"compose", &"--project-name", &PLACEHOLDER_PROJECT];
-    arguments.extend_from_slice(&[&"--project-directory", &base, &"--file", &file, &"config", &"--format=json"]);
-    arguments.extend(flags.iter().map(|flag| flag as &dyn AsRef<OsStr>));
-    let output = run("docker", &arguments, COMPOSE_TIMEOUT)?;
+    let mut command = Command::new("docker");
+    command.args(["compose", "--project-name", PLACEHOLDER_PROJECT, "--project-directory"]).arg(base);
+    let output = run(command.arg("--file").arg(file).args(["config", "--format=json"]).args(flags))?;
     let unreadable =
         |error: serde_json::Error| BundleError::Tool { program: "docker".into(), detail: error.to_string() };
     serde_json::from_slice(&output).map_err(unreadable)
@@ -124,7 +118,7 @@ impl ComposeSource {
         {
             return Err(Violations(vec![("include".to_owned(), policy::ViolationKind::Unsupported)]).into());
         }
-        let plugin = run("docker", &[&"compose", &"version"], COMPOSE_TIMEOUT);
+        let plugin = run(Command::new("docker").args(["compose", "version"]));
         plugin.map_err(|_| BundleError::MissingTool("docker compose".to_owned()))?;
         let base = atomic::parent_of(file);
         let mut model = compose_config(file, base, &["--no-interpolate", "--no-path-resolution", "--no-normalize"])?;

@@ -37,6 +37,7 @@ mod artifact;
 pub mod ceremony;
 pub mod compose;
 mod foreign;
+mod images;
 pub mod keys;
 pub mod members_keys;
 pub mod mirror;
@@ -44,6 +45,8 @@ mod patches;
 pub mod policy;
 pub mod publisher_keys;
 pub mod signer_program;
+
+pub use self::patches::PatchBases;
 
 /// A failure to publish.
 #[derive(Debug, thiserror::Error)]

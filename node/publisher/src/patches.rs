@@ -12,7 +12,7 @@ use updraft_delta::tree::TemporarySpace;
 use updraft_engine::publish::pushed::PreparedPatch;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::{Manifest, ManifestBuilder};
-use updraft_protocol::patch::Patch;
+use updraft_protocol::patch::{Patch, RecompressionSupport};
 use updraft_protocol::release::{ArtifactFormat, ManifestRef, Release};
 use updraft_protocol::units::bytes;
 use updraft_store::Store;
@@ -27,6 +27,13 @@ const MIN_SAVED_BYTES: u64 = 64 * 1024;
 
 /// Size, in bytes, of a patch that is not worth making smaller.
 const NEGLIGIBLE_PATCH_BYTES: u64 = 2048;
+
+/// The releases from which patches are made, and the kind of patches that their machines can apply.
+#[derive(Debug, Default)]
+pub struct PatchBases {
+    pub releases: Vec<Arc<Release>>,
+    pub recompression: RecompressionSupport,
+}
 
 /// The reason why no patch can be made from a version.
 #[derive(Debug, thiserror::Error)]
@@ -54,13 +61,14 @@ impl PreparedRelease {
     /// artifact.
     pub fn make_patches(
         &mut self,
-        bases: &[Arc<Release>],
+        bases: &PatchBases,
         requested: &[Version],
         store: &Store,
         begin: &mut dyn FnMut(&Version),
     ) {
         let is_stored = |base: &Release| store.get(&base.artifact).is_some_and(|stored| stored.is_complete());
-        let bases: Vec<&Arc<Release>> = bases.iter().filter(|base| is_stored(base)).collect();
+        let recompression = bases.recompression;
+        let bases: Vec<&Arc<Release>> = bases.releases.iter().filter(|base| is_stored(base)).collect();
         for version in requested {
             if bases.iter().all(|base| base.id.version != *version) {
                 self.warnings
@@ -70,7 +78,7 @@ impl PreparedRelease {
         if bases.is_empty() || !self.may_have_patches() {
             return;
         }
-        if let Err(error) = self.patches_from(&bases, store, begin) {
+        if let Err(error) = self.patches_from(&bases, recompression, store, begin) {
             self.warnings.push(format!("every machine fetches all of it, because a patch is not possible: {error}"));
         }
     }
@@ -78,19 +86,21 @@ impl PreparedRelease {
     fn patches_from(
         &mut self,
         bases: &[&Arc<Release>],
+        recompression: RecompressionSupport,
         store: &Store,
         begin: &mut dyn FnMut(&Version),
     ) -> Result<(), PatchFailure> {
         let mut new = read_index(&self.release, store)?;
         let bases: Vec<_> = bases.iter().filter(|base| base.artifact != self.release.artifact).collect();
-        // No machine rolls back across an irreversible release.
-        let is_reversible = self.release.irreversible_since.as_ref() != Some(&self.release.id.version);
+        // An old seed refuses a patch to a listed release, and no machine rolls back across an irreversible one.
+        let is_reversible =
+            !recompression.is_absent() && self.release.irreversible_since.as_ref() != Some(&self.release.id.version);
         let rollback_target = if is_reversible { bases.iter().map(|base| &base.id.version).max() } else { None };
         for base in &bases {
             begin(&base.id.version);
             let mut old = read_index(base, store)?;
-            let made = make_within_space(&mut old, &mut new, &self.release, store)?;
-            self.warn_about(&made, &base.id.version);
+            let made = make_within_space(&mut old, &mut new, &self.release, recompression, store)?;
+            self.warn_about(&made, &base.id.version, recompression);
             if made.bytes.len() as u64 > max_useful_bytes(&self.release) {
                 continue;
             }
@@ -99,7 +109,7 @@ impl PreparedRelease {
                 // The level of a release is not signed. A wrong one only keeps machines from packing its artifact.
                 let level = self.level.or(DEFAULT_LEVEL.try_into().ok());
                 let level = if base.format == ArtifactFormat::TarZst { level } else { None };
-                let reverse = make_within_space(&mut new, &mut old, base, store).and_then(|made| {
+                let reverse = make_within_space(&mut new, &mut old, base, recompression, store).and_then(|made| {
                     let is_useful = made.bytes.len() as u64 <= max_useful_bytes(base);
                     is_useful.then(|| prepare((&self.release, &new), (base, &old), level, &made, store)).transpose()
                 });
@@ -126,7 +136,7 @@ impl PreparedRelease {
     }
 
     /// Tells the publisher why the patch from the version `from` is large, if it is.
-    fn warn_about(&mut self, made: &MadePatch, from: &Version) {
+    fn warn_about(&mut self, made: &MadePatch, from: &Version, recompression: RecompressionSupport) {
         let length = made.bytes.len() as u64;
         if let Some(error) = &made.recompression_error {
             self.warnings.push(format!("the patch from {from} does not see into compressed files: {error}"));
@@ -144,7 +154,13 @@ impl PreparedRelease {
         if length > max_useful_bytes(&self.release) {
             let length = bytes(length);
             let whole = bytes(self.release.length);
-            self.warnings.push(format!("no patch from {from}: {length} instead of {whole} would save too little"));
+            let advice = if recompression.is_absent() {
+                "; update Updraft at the seed if compressed files are the cause"
+            } else {
+                ""
+            };
+            self.warnings
+                .push(format!("no patch from {from}: {length} instead of {whole} would save too little{advice}"));
         }
     }
 }
@@ -154,14 +170,20 @@ fn max_useful_bytes(release: &Release) -> u64 {
     (release.length * MAX_PERCENT / 100).min(release.length.saturating_sub(MIN_SAVED_BYTES))
 }
 
-/// Makes the patch to the release `to`, in at most half of the store's free space.
+/// Makes the patch to the release `to` that its machines can apply, in at most half of the store's free space.
 fn make_within_space(
     old: &mut ArtifactIndex,
     new: &mut ArtifactIndex,
     to: &Release,
+    recompression: RecompressionSupport,
     store: &Store,
 ) -> Result<MadePatch, PatchFailure> {
-    let max_plain_bytes = NEGLIGIBLE_PATCH_BYTES.min(max_useful_bytes(to));
+    // Two releases have only one patch between them. It is for all machines, as long as it is of any use.
+    let max_plain_bytes = match recompression {
+        RecompressionSupport::Fleet => NEGLIGIBLE_PATCH_BYTES.min(max_useful_bytes(to)),
+        RecompressionSupport::Seed => max_useful_bytes(to),
+        RecompressionSupport::Absent => u64::MAX,
+    };
     let max_temporary_bytes = store.available_bytes().map_err(PublishError::from)? / 2;
     Ok(make_patch(old, new, max_plain_bytes, &temporary_space(store, max_temporary_bytes)?)?)
 }

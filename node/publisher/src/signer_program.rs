@@ -4,13 +4,14 @@
 //! keeps the environment and the terminal, for credentials and PINs. Its name must come from the command line alone:
 //! from a setting or a request, it would let others run programs with the rights of a node.
 
-use std::io::{self, IsTerminal as _, Write as _};
+use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
-use updraft_platform::process::describe_exit;
-use updraft_platform::subprocess::{Subprocess, SubprocessError};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::process::Command;
+use updraft_platform::process::{ProcessGroup, describe_exit};
 use updraft_protocol::key::{MetadataSigner, PublicKey, SignerError};
 use updraft_protocol::key_file::{self, KeyFileError, MAX_KEY_FILE_BYTES};
 use updraft_protocol::units::duration_text;
@@ -80,21 +81,40 @@ impl MetadataSigner for SignerProgram {
 
 /// Runs `program action` with `input` on stdin, and returns its stdout. Blocks the thread.
 fn run(program: &Path, action: &str, input: &[u8], timeout: Duration) -> Result<Vec<u8>, SignerFault> {
-    let (reader, mut writer) = io::pipe()?;
-    let input = input.to_vec();
-    // A program may exit before it has read everything. Its status or its signature then shows the fault.
-    std::thread::Builder::new().spawn(move || writer.write_all(&input))?;
-    let mut process = Subprocess::of(program, &[action], timeout).stdin(reader.into()).stderr(Stdio::inherit());
-    // Only the foreground group may read a PIN.
-    if !io::stdin().is_terminal() && !io::stderr().is_terminal() {
-        process = process.in_own_group();
-    }
-    process.max_output_bytes(MAX_KEY_FILE_BYTES).run().map_err(|error| match error {
-        SubprocessError::NotStarted(error) | SubprocessError::Wait(error) => SignerFault::NotRun(error),
-        SubprocessError::TimedOut(timeout) => SignerFault::TimedOut(timeout),
-        SubprocessError::TooMuchOutput(_) => SignerFault::TooMuchOutput,
-        SubprocessError::Failed { status, .. } => SignerFault::Failed(status),
+    let mut command = Command::new(program);
+    command.arg(action).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+        tokio::time::timeout(timeout, exchange(&mut command, input))
+            .await
+            .map_err(|_| SignerFault::TimedOut(timeout))?
     })
+}
+
+async fn exchange(command: &mut Command, input: &[u8]) -> Result<Vec<u8>, SignerFault> {
+    // A process group lets a timeout end a script's children, too. But only the foreground group may read a PIN.
+    let (mut child, group) = if io::stdin().is_terminal() || io::stderr().is_terminal() {
+        (command.spawn()?, None)
+    } else {
+        ProcessGroup::start(command).map(|(child, group)| (child, Some(group)))?
+    };
+    let (mut stdin, stdout) = child.stdin.take().zip(child.stdout.take()).expect("both are pipes");
+    let write = async move {
+        // A program may exit before it has read everything. Its status or its signature then shows the fault.
+        let _ = stdin.write_all(input).await;
+        Ok(())
+    };
+    let read = async move {
+        let mut output = Vec::new();
+        let length = stdout.take(MAX_KEY_FILE_BYTES + 1).read_to_end(&mut output).await?;
+        if length as u64 > MAX_KEY_FILE_BYTES { Err(SignerFault::TooMuchOutput) } else { Ok(output) }
+    };
+    let ((), output) = tokio::try_join!(write, read)?;
+    let status = child.wait().await?;
+    // The program may have started an agent that outlives it.
+    if let Some(group) = group {
+        group.detach();
+    }
+    if status.success() { Ok(output) } else { Err(SignerFault::Failed(status)) }
 }
 
 #[cfg(test)]

@@ -1,17 +1,15 @@
-//! The client of all commands: sends an operation to a node, shows its progress on stderr, and returns the response.
+//! Calls to a node's local API: sends one request, shows its progress on stderr, and returns the response.
 
 use std::fs::File;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use updraft_api::client::{ApiClient, ClientError, decode};
-use updraft_api::messages::ResponseLine;
-use updraft_api::operations::{ApiRequest, OfflineSupport, Operation};
+use updraft_api::messages::{ApiRequest, ResponseLine};
+use updraft_config::ConfigLayer;
 use updraft_config::bucket::BucketOrOff;
-use updraft_config::{ConfigLayer, NodeRole};
-use updraft_daemon::runtime::failover::shares_bucket;
-use updraft_daemon::runtime::startup::inspect;
 use updraft_daemon::runtime::{RecoveryReport, RunningNode, start_offline};
 use updraft_engine::io::Actor;
 use updraft_platform::access;
@@ -19,10 +17,10 @@ use updraft_protocol::key::SharedSigner;
 use updraft_protocol::time::UtcTime;
 use updraft_publisher::keys::PassphraseProvider;
 
-use super::error::{CommandError, ExitCode};
+use super::GlobalArgs;
+use super::error::CommandError;
 use super::output::Output;
 use super::progress::ProgressDisplay;
-use super::remote::RemoteSeed;
 use super::run_node::block_on;
 
 /// The access to a publisher's keys that only a node in the command's own process gets.
@@ -49,75 +47,53 @@ impl<R> NodeResponse<R> {
     }
 }
 
-/// The node that a command talks to.
-#[derive(Debug, Clone)]
-pub(crate) enum Client {
-    /// The node of this data directory: over its socket or, while it is stopped, in this process.
-    Local(PathBuf),
-    /// The seed of `--join`.
-    Remote(Arc<RemoteSeed>),
+/// Sends a request to the node in `data_dir`, and shows progress until the response arrives.
+pub(crate) fn call<R: DeserializeOwned>(
+    data_dir: &Path,
+    request: &ApiRequest,
+    output: &mut Output,
+) -> Result<R, CommandError> {
+    Ok(decode(call_with(ApiClient::connect(data_dir)?, request, Vec::new(), output)?)?)
 }
 
-impl Client {
-    /// Runs an operation, and shows progress until the response arrives.
-    pub(crate) fn call<O: Operation>(&self, operation: O, output: &mut Output) -> Result<O::Response, CommandError> {
-        Ok(self.call_with(operation, Vec::new(), output)?.view)
-    }
-
-    /// Runs an operation like [`Self::call`]. `files` are the open files for its paths, in the same order.
-    pub(crate) fn call_with<O: Operation>(
-        &self,
-        operation: O,
-        files: Vec<File>,
-        output: &mut Output,
-    ) -> Result<NodeResponse<O::Response>, CommandError> {
-        let request: ApiRequest = operation.into();
-        let (response, is_offline) = match self {
-            Self::Remote(seed) => (seed.call(&request)?, false),
-            Self::Local(data_dir) => match connect(data_dir, request.offline_support())? {
-                Some(socket) => (call_socket(socket, &request, files, output)?, false),
-                None => (call_offline(data_dir, request, files, None, output)?, true),
-            },
-        };
-        Ok(NodeResponse { view: decode(response)?, is_offline })
-    }
-
-    /// Sends any request to a running node, without output. For commands that poll: an offline node would lock the data
-    /// directory again and again.
-    pub(crate) fn forward(&self, request: &ApiRequest, proxy_user: Option<String>) -> Result<Value, CommandError> {
-        match self {
-            Self::Remote(seed) => Ok(seed.call(request)?),
-            Self::Local(data_dir) => {
-                let socket = connect_running(data_dir, "only a running node has news to follow")?;
-                Ok(socket.for_proxy_user(proxy_user).send(request)?.finish()?)
-            }
-        }
-    }
-
-    /// Runs an operation like [`Self::forward`].
-    pub(crate) fn poll<O: Operation>(&self, operation: O) -> Result<O::Response, CommandError> {
-        Ok(decode(self.forward(&operation.into(), None)?)?)
+/// Sends a request to the seed of `--join`, or else like [`call`].
+pub(super) fn call_seed<R: DeserializeOwned>(
+    global: &GlobalArgs,
+    request: &ApiRequest,
+    output: &mut Output,
+) -> Result<R, CommandError> {
+    match &global.seed {
+        Some(seed) => Ok(decode(seed.call(request)?)?),
+        None => call(&global.data_dir()?, request, output),
     }
 }
 
-/// Connects to the node in `data_dir`. Returns `None` if it is stopped, and an offline node can stand in for it.
-fn connect(data_dir: &Path, support: OfflineSupport) -> Result<Option<ApiClient>, CommandError> {
-    if let OfflineSupport::Never(reason) = support {
-        return connect_running(data_dir, reason).map(Some);
-    }
-    let runs_offline = || support == OfflineSupport::AnyNode || inspect::role(data_dir) == NodeRole::Seed;
-    match ApiClient::connect(data_dir) {
-        Err(ClientError::Unreachable { .. }) if runs_offline() => Ok(None),
-        connection => Ok(Some(connection?)),
+/// Sends a request to the seed of `--join`, or else like [`call_or_start`].
+pub(super) fn call_seed_or_start<R: DeserializeOwned>(
+    global: &GlobalArgs,
+    request: ApiRequest,
+    output: &mut Output,
+) -> Result<NodeResponse<R>, CommandError> {
+    match &global.seed {
+        Some(_) => Ok(NodeResponse { view: call_seed(global, &request, output)?, is_offline: false }),
+        None => call_or_start(&global.data_dir()?, request, Vec::new(), output),
     }
 }
 
-/// Connects to the node in `data_dir`. If it is stopped, the error has the `reason` why it must run.
-pub(super) fn connect_running(data_dir: &Path, reason: &str) -> Result<ApiClient, CommandError> {
-    ApiClient::connect(data_dir).map_err(|error| match error {
-        ClientError::Unreachable { .. } => CommandError::from(error).with_reason(reason),
-        _ => error.into(),
-    })
+/// Sends a request to the node in `data_dir`. If no node is running, starts an offline node in this process, with the
+/// rights of the directory's owner. `files` are the open files for the paths in the request, in the same order.
+pub(crate) fn call_or_start<R: DeserializeOwned>(
+    data_dir: &Path,
+    request: ApiRequest,
+    files: Vec<File>,
+    output: &mut Output,
+) -> Result<NodeResponse<R>, CommandError> {
+    let (response, is_offline) = match ApiClient::connect(data_dir) {
+        Ok(client) => (call_with(client, &request, files, output)?, false),
+        Err(ClientError::Unreachable { .. }) => (call_offline(data_dir, request, files, None, output)?, true),
+        Err(error) => return Err(error.into()),
+    };
+    Ok(NodeResponse { view: decode(response)?, is_offline })
 }
 
 /// Starts an offline node in this process to handle one request. `keys` are those of a publisher.
@@ -132,12 +108,7 @@ pub(super) fn call_offline(
     let config = updraft_config::load(flags)?.config;
     // Asked here, because root then becomes the directory's owner.
     let actor = Actor { user: access::invoking_user(), ..Actor::default() };
-    let is_query = request.offline_support() == OfflineSupport::SeedWithoutBucket;
     access::as_owner(data_dir, || {
-        if is_query && shares_bucket(&config) {
-            let message = "this seed is stopped and shares a bucket, so another seed may have newer data";
-            return Err(CommandError::new(ExitCode::NodeUnreachable, message).with_hint("start it, or ask the leader"));
-        }
         block_on(async {
             let node = start_offline(config).await?;
             let response = call_in_process(&node, request, actor, files, keys, output).await;
@@ -167,7 +138,7 @@ pub(super) fn recover(data_dir: &Path, since: UtcTime) -> Result<RecoveryReport,
 }
 
 /// Sends a request and its open `files` over the connection `client`, and shows progress until the response arrives.
-pub(super) fn call_socket(
+pub(crate) fn call_with(
     client: ApiClient,
     request: &ApiRequest,
     files: Vec<File>,

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use updraft_api::requests::ApplyRequest;
+use updraft_api::messages::ApiRequest;
 use updraft_api::results::{AppliedRole, ApplyView};
 use updraft_api::views::Schema;
 use updraft_daemon::runtime::publishing::ceremony as runtime;
@@ -332,8 +332,8 @@ fn apply(ceremony: &Ceremony, global: &GlobalArgs, output: &mut Output) -> Resul
     std::fs::write(copy.path(), ceremony.encode()).map_err(failed)?;
     // The file is not secret, and the node may run as another user.
     set_mode(copy.as_file(), 0o644).map_err(failed)?;
-    let request = ApplyRequest { path: copy.path().to_owned() };
-    let response = api::Client::Local(data_dir.to_owned()).call_with(request, Vec::new(), output)?;
+    let request = ApiRequest::Apply { path: copy.path().to_owned() };
+    let response = api::call_or_start::<ApplyView>(data_dir, request, Vec::new(), output)?;
     output.print(&response.view, render_applied)?;
     response.note_if_offline(output);
     Ok(())

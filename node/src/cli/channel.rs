@@ -6,16 +6,18 @@ use std::fmt;
 use clap::builder::BoolishValueParser;
 use clap::{Args, Subcommand};
 use semver::Version;
-use updraft_api::channels::ChannelRequest;
+use updraft_api::channels::{ChannelChangeView, ChannelRequest, ChannelsView};
 use updraft_api::fleet::parse_variant;
-use updraft_api::requests::ChannelsRequest;
+use updraft_api::messages::ApiRequest;
+use updraft_daemon::legacy;
+use updraft_daemon::runtime::startup::open::wall_clock;
 use updraft_engine::publish::policy::{ChannelChange, ChannelSettings, SettingUpdate};
 use updraft_protocol::names::{Channel, Product, parse_version};
 use updraft_protocol::rollout::{AdvanceMode, InvalidRollingGroup, MachineSelector, RollingGroup, RolloutSchedule};
 use updraft_protocol::units::parse_duration;
 
 use self::render::{change_lines, render, render_change, stranded};
-use super::{CommandError, ExitCode, GlobalArgs, Output};
+use super::{CommandError, ExitCode, GlobalArgs, Output, api};
 
 mod render;
 pub(super) mod wait;
@@ -232,11 +234,11 @@ fn parse_percent(text: &str) -> Result<u8, &'static str> {
 }
 
 impl ChannelArgs {
-    fn request(&self, change: ChannelChange, dry_run: bool) -> ChannelRequest {
+    fn request(&self, change: ChannelChange, dry_run: bool) -> ApiRequest {
         let product = self.target.product.clone();
         let channel = self.target.channel.clone();
         let channel = channel.unwrap_or_else(Channel::stable);
-        ChannelRequest { product, channel, change, dry_run }
+        ApiRequest::ChangeChannel(Box::new(ChannelRequest { product, channel, change, dry_run }))
     }
 
     /// Submits the change to the seed and prints the result.
@@ -247,7 +249,7 @@ impl ChannelArgs {
         output: &mut Output,
     ) -> Result<ExitCode, CommandError> {
         let request = self.request(change, self.dry_run);
-        let response = global.client()?.call_with(request, Vec::new(), output)?;
+        let response = api::call_seed_or_start::<ChannelChangeView>(global, request, output)?;
         output.print(&response.view, render_change)?;
         output.warn_all(&stranded(&response.view));
         output.warn_all(&response.view.warnings);
@@ -267,7 +269,7 @@ impl ChannelArgs {
     ) -> Result<ExitCode, CommandError> {
         if output.can_prompt() && !yes && !self.dry_run {
             let request = self.request(change.clone(), true);
-            let preview = global.client()?.call(request, output)?;
+            let preview: ChannelChangeView = api::call_seed_or_start(global, request, output)?.view;
             if preview.needs_confirmation {
                 output.note_lines(change_lines(&preview).trim_end());
                 output.warn_all(&stranded(&preview));
@@ -289,7 +291,7 @@ pub(crate) fn run(command: ChannelCommand, global: &GlobalArgs, output: &mut Out
     let (common, change) = match command {
         ChannelCommand::Show { target } => return show(target, global, output),
         ChannelCommand::Wait(args) => {
-            return wait::follow(&args, &global.client()?, output);
+            return wait::follow(&args, &mut wait::seed_api(global), output);
         }
         ChannelCommand::Set(args) => {
             let settings = ChannelSettings {
@@ -339,8 +341,9 @@ pub(crate) fn unassign(args: UnassignArgs, global: &GlobalArgs, output: &mut Out
 
 fn show(target: Option<ChannelSpec>, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let (product, channel) = target.map_or((None, None), |target| (Some(target.product), target.channel));
-    let request = ChannelsRequest { product, channel };
-    let view = global.client()?.call(request, output)?;
+    let request = ApiRequest::Channels { product, channel };
+    let mut view: ChannelsView = api::call_seed_or_start(global, request, output)?.view;
+    legacy::complete_channels(&mut view, wall_clock());
     output.print(&view, render)?;
     if view.channels.is_empty() {
         output.note("there are no channels yet; publishing a release makes one");

@@ -53,14 +53,12 @@ pub(crate) fn run(command: ConfigCommand, global: &GlobalArgs, output: &mut Outp
         ConfigCommand::Check => {
             let mut effective =
                 updraft_config::load(ConfigLayer { default_role, ..global.settings(ConfigLayer::default())? })?;
-            effective.warnings.extend(inspect::faulty_subscriptions(&effective.config.startup));
+            effective.warnings.extend(inspect::faulty_subscriptions(&effective.config));
             let EffectiveConfig { config, file, warnings, .. } = &effective;
             let view = json!({ "schema": 1, "file": file, "valid": true, "warnings": warnings });
             output.print(&view, |_, _| match file {
                 Some(file) => format!("{} is valid\n", file.display()),
-                None => {
-                    format!("there is no {}; the defaults apply\n", config.startup.data_dir.join(CONFIG_NAME).display())
-                }
+                None => format!("there is no {}; the defaults apply\n", config.data_dir.join(CONFIG_NAME).display()),
             })?;
             output.warn_all(&effective.warnings);
         }
@@ -112,9 +110,8 @@ fn toml(value: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
-    use updraft_config::EgressBudget;
     use updraft_config::SubscriptionConfig;
-    use updraft_config::text::{ListenAddress, RateLimit};
+    use updraft_config::text::{EgressBudget, ListenAddress, RateLimit};
 
     use super::*;
 
@@ -174,7 +171,7 @@ product = \"kiosk\"
         let flags = ConfigLayer { data_dir: Some(dir.path().to_owned()), ..ConfigLayer::default() };
         let read = updraft_config::load(flags).expect("valid").config;
         let mut shown = effective().config;
-        shown.startup.data_dir = dir.path().to_owned();
+        shown.data_dir = dir.path().to_owned();
         assert_eq!(read, shown);
     }
 

@@ -13,12 +13,11 @@ use serde::Serialize;
 use tokio::net::TcpListener;
 use tokio::sync::{Mutex, watch};
 use tokio_util::sync::CancellationToken;
-use updraft_api::requests::StatusRequest;
+use updraft_api::messages::ApiRequest;
 use updraft_api::views::Schema;
 use updraft_platform::tasks::spawn;
 
-use super::run_node::block_on;
-use super::signals::listen_for_stop;
+use super::run_node::{block_on, listen_for_stop};
 use super::{CommandError, ExitCode, GlobalArgs, Output, api};
 
 mod auth;
@@ -63,7 +62,8 @@ pub(super) struct DashboardServer {
 
 /// Serves the dashboard until Ctrl-C.
 pub(crate) fn run(args: &DashboardArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
-    let state = new_state(global.client()?, &args.allow)?;
+    let data_dir = global.data_dir()?;
+    let state = server::DashboardState { seed: global.seed.clone(), ..new_state(data_dir, &args.allow)? };
     if let Some(proxy) = &args.proxy {
         if global.seed.is_some() {
             return Err(CommandError::usage("the seed would not learn the proxy's user over --join")
@@ -72,22 +72,20 @@ pub(crate) fn run(args: &DashboardArgs, global: &GlobalArgs, output: &mut Output
         // A service may start before its node.
         return block_on(async {
             let mut signals = listen_for_stop()?;
-            let listener = proxy.listen()?;
+            let mut listener = proxy.listen()?;
             let dashboard = server::DashboardState { proxy: Some(proxy.clone()), ..state };
             let view = DashboardUrlView { schema: Schema, url: proxy.public_url.to_string() };
             output.print(&view, |view, _| format!("{}\n", view.url))?;
-            let stop = CancellationToken::new();
-            let serving = updraft_gateway::accept(listener, server::routes(Arc::new(dashboard)), stop.clone());
-            let stopping = async {
-                signals.recv().await;
-                stop.cancel();
-            };
-            tokio::join!(serving, stopping);
+            tokio::select! {
+                () = signals.recv() => {}
+                () = proxy::serve(&mut listener, server::routes(Arc::new(dashboard))) => {}
+            }
+            listener.close();
             Ok(ExitCode::Ok)
         });
     }
     // Fail early if no node is running: the page would be empty.
-    state.client.poll(StatusRequest { explain: false })?;
+    api::call_seed::<serde_json::Value>(global, &ApiRequest::Status { explain: false }, output)?;
     block_on(async {
         let mut signals = listen_for_stop()?;
         let mut dashboard = DashboardServer::serve(state, args.port).await?;
@@ -97,17 +95,17 @@ pub(crate) fn run(args: &DashboardArgs, global: &GlobalArgs, output: &mut Output
     })
 }
 
-fn new_state(client: api::Client, allow: &[DashboardAction]) -> Result<server::DashboardState, CommandError> {
+fn new_state(data_dir: PathBuf, allow: &[DashboardAction]) -> Result<server::DashboardState, CommandError> {
     let auth = auth::DashboardAuth::new()
         .map_err(|error| CommandError::error(format!("the system has no random numbers: {error}")))?;
     let may_change = allow.contains(&DashboardAction::Rollout);
-    Ok(server::DashboardState { auth, proxy: None, client, may_change, cache: Mutex::default() })
+    Ok(server::DashboardState { auth, proxy: None, seed: None, data_dir, may_change, cache: Mutex::default() })
 }
 
 impl DashboardServer {
     /// Starts serving the dashboard of the node in `data_dir`.
     pub(super) async fn start(data_dir: PathBuf, port: u16, allow: &[DashboardAction]) -> Result<Self, CommandError> {
-        Self::serve(new_state(api::Client::Local(data_dir), allow)?, port).await
+        Self::serve(new_state(data_dir, allow)?, port).await
     }
 
     async fn serve(dashboard: server::DashboardState, port: u16) -> Result<Self, CommandError> {

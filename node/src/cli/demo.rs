@@ -5,8 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 
 use self::fleet::{DemoFleet, failed};
-use super::run_node::block_on;
-use super::signals::listen_for_stop;
+use super::run_node::{block_on, listen_for_stop};
 use super::{CommandError, ExitCode, Output, absolute};
 
 mod fleet;

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 
 use clap::Args;
-use updraft_daemon::doctor::{DoctorView, FindingLevel, examine, report};
+use updraft_daemon::doctor::{DoctorView, Severity, examine, report};
 use updraft_daemon::runtime::startup::inspect;
 
 use super::output::{Painter, Style, printable};
@@ -31,16 +31,16 @@ pub(crate) fn run(args: &DoctorArgs, global: &GlobalArgs, output: &mut Output) -
     }
     output.print(&view, render)?;
     let worst = view.findings.iter().map(|finding| finding.level).max();
-    Ok(if worst == Some(FindingLevel::Problem) { ExitCode::Error } else { ExitCode::Ok })
+    Ok(if worst == Some(Severity::Problem) { ExitCode::Error } else { ExitCode::Ok })
 }
 
 fn render(view: &DoctorView, painter: Painter) -> String {
     let mut text = String::new();
     for finding in &view.findings {
         let (word, style) = match finding.level {
-            FindingLevel::Ok => ("ok", Style::Good),
-            FindingLevel::Warning => ("warning", Style::Warn),
-            FindingLevel::Problem => ("problem", Style::Bad),
+            Severity::Ok => ("ok", Style::Good),
+            Severity::Warning => ("warning", Style::Warn),
+            Severity::Problem => ("problem", Style::Bad),
         };
         let _ = writeln!(text, "{}  {}", painter.paint(style, &format!("{word:<7}")), printable(&finding.text));
         if let Some(hint) = &finding.hint {

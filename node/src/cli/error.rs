@@ -79,12 +79,6 @@ impl CommandError {
         Self { code, message: message.into(), hint: None }
     }
 
-    /// Appends an explanation to the message.
-    #[must_use]
-    pub(super) fn with_reason(self, reason: &str) -> Self {
-        Self { message: format!("{}: {reason}", self.message), ..self }
-    }
-
     /// Adds advice on what to do next.
     #[must_use]
     pub(crate) fn with_hint(mut self, hint: impl Into<String>) -> Self {

@@ -5,12 +5,10 @@ use std::time::Duration;
 
 use clap::Args;
 use updraft_api::client::{ApiClient, ClientError};
-use updraft_api::messages::{EventView, ResponseLine};
-use updraft_api::operations::{ApiRequest, EVENTS_ARE_TRANSIENT};
-use updraft_api::requests::EventsRequest;
+use updraft_api::messages::{ApiRequest, EventView, ResponseLine};
 
 use super::output::{Style, printable};
-use super::{CommandError, ExitCode, GlobalArgs, Output, api};
+use super::{CommandError, ExitCode, GlobalArgs, Output};
 
 /// Interval between attempts to reconnect to a stopped node.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(500);
@@ -30,7 +28,7 @@ pub(crate) struct EventsArgs {
 pub(crate) fn run(args: &EventsArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let data_dir = global.data_dir()?;
     let mut since = args.since;
-    let mut client = api::connect_running(&data_dir, EVENTS_ARE_TRANSIENT)?;
+    let mut client = ApiClient::connect(&data_dir)?;
     loop {
         match print_events(client, args.follow, &mut since, output) {
             Err(error) if args.follow && error.exit_code() == ExitCode::NodeUnreachable => {
@@ -60,7 +58,7 @@ fn print_events(
     since: &mut Option<u64>,
     output: &mut Output,
 ) -> Result<ExitCode, CommandError> {
-    let mut stream = client.send(&ApiRequest::Events(EventsRequest { follow, since: *since }))?;
+    let mut stream = client.send(&ApiRequest::Events { follow, since: *since })?;
     loop {
         match stream.receive()? {
             ResponseLine::Event(event) => {

@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use updraft_api::requests::FetchRequest;
+use updraft_api::client::{ApiClient, decode};
+use updraft_api::messages::ApiRequest;
 use updraft_api::results::FetchView;
 use updraft_platform::access;
 use updraft_platform::atomic::{persist, with_temp_name};
@@ -12,7 +13,7 @@ use updraft_protocol::names::Platform;
 use updraft_protocol::units::bytes;
 
 use super::release_spec::ReleaseSpec;
-use super::{CommandError, ExitCode, GlobalArgs, Output, absolute};
+use super::{CommandError, ExitCode, GlobalArgs, Output, absolute, api};
 
 #[derive(Debug, Args)]
 pub(crate) struct FetchArgs {
@@ -28,11 +29,11 @@ pub(crate) struct FetchArgs {
 }
 
 pub(crate) fn run(args: &FetchArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
-    let client = global.client()?;
+    let data_dir = global.data_dir()?;
     let request = |output: Option<&Path>| {
         let product = args.release.product.clone();
         let version = args.release.version.clone();
-        FetchRequest { product, version, platform: args.platform.clone(), output: output.map(Path::to_owned) }
+        ApiRequest::Fetch { product, version, platform: args.platform.clone(), output: output.map(Path::to_owned) }
     };
     let view: FetchView = match &args.output {
         Some(file) => {
@@ -43,15 +44,16 @@ pub(crate) fn run(args: &FetchArgs, global: &GlobalArgs, output: &mut Output) ->
             })?;
             access::may_write(parent).map_err(CommandError::error)?;
             // Fetch into the store first, so that an interrupted download leaves no file behind.
-            client.call(request(None), output)?;
+            let _stored: FetchView = api::call(&data_dir, &request(None), output)?;
             let (empty, temp) = with_temp_name(parent, |name| create_new(name, 0o600)).map_err(failed)?;
             set_mode(&empty, 0o644).map_err(failed)?;
+            let client = ApiClient::connect(&data_dir)?;
             let request = request(Some(&temp));
-            let written = client.call_with(request, vec![empty], output)?.view;
+            let written: FetchView = decode(api::call_with(client, &request, vec![empty], output)?)?;
             persist(temp, &file).map_err(failed)?;
             FetchView { path: file, ..written }
         }
-        None => client.call(request(None), output)?,
+        None => api::call(&data_dir, &request(None), output)?,
     };
     output.print(&view, |view, _| render(view))?;
     Ok(ExitCode::Ok)

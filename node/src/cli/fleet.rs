@@ -7,12 +7,13 @@ use clap::Args;
 use updraft_api::fleet::{
     FleetNode, FleetProduct, FleetRequest, FleetView, GateName, MachineState, MachineStatus, OpenedBy,
 };
+use updraft_api::messages::ApiRequest;
 use updraft_config::NodeRole;
 use updraft_protocol::node_status::Label;
 
 use super::output::{Painter, Style, printable};
 use super::table::{Cell, Table};
-use super::{CommandError, ExitCode, GlobalArgs, Output};
+use super::{CommandError, ExitCode, GlobalArgs, Output, api};
 
 mod machine;
 
@@ -35,16 +36,7 @@ pub(crate) fn run(args: &FleetArgs, global: &GlobalArgs, output: &mut Output) ->
     if let Some(command) = &args.command {
         return machine::run(command, global, output);
     }
-    let client = global.client()?;
-    let mut is_offline = false;
-    let view = all_pages(&args.request, |page| {
-        let response = client.call_with(page, Vec::new(), output)?;
-        is_offline = response.is_offline;
-        Ok::<_, CommandError>(response.view)
-    })?;
-    if is_offline {
-        output.note("the seed is not running; this is what it knew when it stopped");
-    }
+    let view = all_pages(&args.request, |page| api::call_seed(global, &ApiRequest::Fleet(page), output))?;
     output.print(&view, |view, painter| render(view, args.request.outdated, painter))?;
     if view.role == NodeRole::Peer {
         output.note("this node is a peer and knows only itself; the seed knows the fleet");

@@ -1,15 +1,14 @@
 //! `updraft gc`: removes unneeded files, and shows why the others are kept.
 
 use clap::Args;
-use updraft_api::gc::{GcArtifact, GcTree, GcView};
-use updraft_api::requests::GcRequest;
-use updraft_api::views::DiskView;
+use updraft_api::gc::{DiskView, GcArtifact, GcTree, GcView};
+use updraft_api::messages::ApiRequest;
 use updraft_protocol::names::{Platform, Product};
 use updraft_protocol::units::bytes;
 
 use super::output::{Painter, Style};
 use super::table::{Cell, Table};
-use super::{CommandError, ExitCode, GlobalArgs, Output};
+use super::{CommandError, ExitCode, GlobalArgs, Output, api};
 
 #[derive(Debug, Args)]
 pub(crate) struct GcArgs {
@@ -20,7 +19,7 @@ pub(crate) struct GcArgs {
 
 /// Collects garbage, or shows what a collection would remove.
 pub(crate) fn run(args: &GcArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
-    let view = global.client()?.call(GcRequest { dry_run: args.dry_run }, output)?;
+    let view: GcView = api::call(&global.data_dir()?, &ApiRequest::Gc { dry_run: args.dry_run }, output)?;
     output.print(&view, render)?;
     output.warn_all(&view.warnings);
     output.note(summary(&view));

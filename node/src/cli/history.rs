@@ -1,13 +1,13 @@
 //! `updraft history`: the node's history, newest first.
 
 use clap::Args;
-use updraft_api::requests::HistoryRequest;
+use updraft_api::messages::ApiRequest;
 use updraft_api::views::HistoryView;
 use updraft_protocol::names::Product;
 
 use super::output::{Painter, Style};
 use super::table::{Cell, Table};
-use super::{CommandError, ExitCode, GlobalArgs, Output};
+use super::{CommandError, ExitCode, GlobalArgs, Output, api};
 
 #[derive(Debug, Args)]
 pub(crate) struct HistoryArgs {
@@ -24,8 +24,8 @@ pub(crate) struct HistoryArgs {
 }
 
 pub(crate) fn run(args: &HistoryArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
-    let request = HistoryRequest { product: args.product.clone(), limit: args.limit, audit: args.audit };
-    let view = global.client()?.call(request, output)?;
+    let request = ApiRequest::History { product: args.product.clone(), limit: args.limit, audit: args.audit };
+    let view: HistoryView = api::call_seed(global, &request, output)?;
     output.print(&view, render)?;
     if view.entries.is_empty() {
         output.note("nothing happened yet");

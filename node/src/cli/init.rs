@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use serde::Serialize;
 use updraft_api::members::GuestsRequest;
+use updraft_api::messages::ApiRequest;
 use updraft_api::views::Schema;
 use updraft_daemon::runtime::startup::inspect;
 use updraft_daemon::runtime::startup::open::NodeStorage;
@@ -54,8 +55,8 @@ pub(super) fn create(data_dir: &Path, args: InitArgs, output: &mut Output) -> Re
     }
     let view = access::as_owner(data_dir, || create_repository(data_dir, products))?;
     if guests {
-        let request = GuestsRequest::all();
-        api::Client::Local(data_dir.to_owned()).call(request, output)?;
+        let request = ApiRequest::Guests(GuestsRequest::all());
+        api::call_offline(data_dir, request, Vec::new(), None, output)?;
     }
     Ok(view)
 }

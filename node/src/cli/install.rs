@@ -4,14 +4,13 @@ use std::fmt::Write as _;
 
 use clap::Args;
 use semver::Version;
-use updraft_api::operations::Operation;
-use updraft_api::requests::{HoldRequest, InstallRequest, RollbackRequest, UnholdRequest, VerifyRequest};
+use updraft_api::messages::ApiRequest;
 use updraft_api::results::{HoldView, InstallView, VerifyRow, VerifyView};
 use updraft_protocol::names::{Product, parse_version};
 
 use super::channel::{ChannelSpec, parse_spec};
 use super::release_spec::ReleaseSpec;
-use super::{CommandError, ExitCode, GlobalArgs, Output};
+use super::{CommandError, ExitCode, GlobalArgs, Output, api};
 
 #[derive(Debug, Args)]
 pub(crate) struct InstallArgs {
@@ -72,8 +71,8 @@ pub(crate) struct VerifyArgs {
 
 /// Installs a release now, instead of waiting for the node to do it.
 pub(crate) fn install(args: InstallArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
-    let request = InstallRequest { product: args.release.product, version: args.release.version, now: args.now };
-    switch_release("installed", request, global, output)
+    let request = ApiRequest::Install { product: args.release.product, version: args.release.version, now: args.now };
+    switch_release("installed", &request, global, output)
 }
 
 /// Rolls back to an older release that is still on disk. By default puts a hold on the current version, which would
@@ -89,17 +88,17 @@ pub(crate) fn roll_back(
         output.note("nothing was changed");
         return Ok(ExitCode::NothingToDo);
     }
-    let request = RollbackRequest { product, channel, to: args.to, hold: !args.no_hold, force: args.force };
-    switch_release("rolled back to", request, global, output)
+    let request = ApiRequest::Rollback { product, channel, to: args.to, hold: !args.no_hold, force: args.force };
+    switch_release("rolled back to", &request, global, output)
 }
 
 fn switch_release(
     done: &str,
-    request: impl Operation<Response = InstallView>,
+    request: &ApiRequest,
     global: &GlobalArgs,
     output: &mut Output,
 ) -> Result<ExitCode, CommandError> {
-    let view = global.client()?.call(request, output)?;
+    let view: InstallView = api::call(&global.data_dir()?, request, output)?;
     output.print(&view, |view, _| {
         let before = view.from.as_ref().map_or_else(String::new, |from| format!(" (before: {from})"));
         format!("{done} {} {}{before}\n  {}\n", view.product, view.to, view.directory.join("current").display())
@@ -109,16 +108,16 @@ fn switch_release(
 
 /// Blocks one version, or every update, of a product.
 pub(crate) fn hold(args: HoldArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
-    let request = HoldRequest { product: args.product, version: args.version, reason: args.reason };
-    let view = global.client()?.call(request, output)?;
+    let request = ApiRequest::Hold { product: args.product, version: args.version, reason: args.reason };
+    let view: HoldView = api::call(&global.data_dir()?, &request, output)?;
     output.print(&view, |view, _| render_holds(view))?;
     Ok(ExitCode::Ok)
 }
 
 /// Removes the holds on a product, or on one of its versions.
 pub(crate) fn unhold(args: UnholdArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
-    let request = UnholdRequest { product: args.product, version: args.version };
-    let view = global.client()?.call(request, output)?;
+    let request = ApiRequest::Unhold { product: args.product, version: args.version };
+    let view: HoldView = api::call(&global.data_dir()?, &request, output)?;
     output.print(&view, |view, _| render_unhold(view))?;
     Ok(ExitCode::Ok)
 }
@@ -145,7 +144,7 @@ fn render_unhold(view: &HoldView) -> String {
 
 /// Checks that the files of an installed release match the published ones.
 pub(crate) fn verify(args: VerifyArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
-    let view = global.client()?.call(VerifyRequest { product: args.product }, output)?;
+    let view: VerifyView = api::call(&global.data_dir()?, &ApiRequest::Verify { product: args.product }, output)?;
     output.print(&view, |view, _| render_verify(view))?;
     let all_intact = view.installs.iter().all(is_intact);
     Ok(if all_intact { ExitCode::Ok } else { ExitCode::VerificationFailed })

@@ -22,9 +22,7 @@ use serde::de::IgnoredAny;
 use tokio::process::{Child, Command};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use updraft_api::client::{ApiClient, ClientError, ResponseStream};
-use updraft_api::messages::ErrorCode;
-use updraft_api::operations::ApiRequest;
-use updraft_api::requests::PeersRequest;
+use updraft_api::messages::{ApiRequest, ErrorCode};
 use updraft_config::{INSTALL_DIR_ENV, PACKAGE_VERSION_ENV};
 use updraft_engine::io::InstalledRelease;
 use updraft_installer::InstallDir;
@@ -34,8 +32,7 @@ use updraft_platform::process::{self, own_executable};
 use updraft_platform::tasks::blocking;
 use updraft_platform::{link, service, signals};
 
-use super::run_node::block_on;
-use super::signals::{listen_for_reload, listen_for_stop};
+use super::run_node::{block_on, cannot_listen, listen_for_stop};
 use super::{CommandError, ExitCode, GlobalArgs, Output, absolute};
 
 /// The version of the launcher, which no self-update changes.
@@ -115,7 +112,7 @@ pub(crate) fn run(args: &LaunchArgs, global: &GlobalArgs, output: &mut Output) -
         let record_path = root.join(RECORD_NAME);
         let record = LaunchRecord::read(&record_path);
         let signals = listen_for_stop()?;
-        let reload = listen_for_reload()?;
+        let reload = signals::ReloadSignal::listen().map_err(|error| cannot_listen(&error))?;
         let mut launcher =
             Launcher { args, root, directory, record_path, record, data_dir, probe_dir, signals, reload };
         launcher.prefer_newer_package(output);
@@ -188,7 +185,7 @@ async fn wait_for_response(data_dir: Option<PathBuf>, delay: Duration) {
 /// Whether the node's main loop responds to a cheap request. The content does not matter: the node may be of another
 /// version.
 fn is_responsive(data_dir: &Path) -> bool {
-    let response = ApiClient::connect(data_dir).and_then(|client| client.send(&ApiRequest::Peers(PeersRequest {})));
+    let response = ApiClient::connect(data_dir).and_then(|client| client.send(&ApiRequest::Peers {}));
     match response.and_then(ResponseStream::finish::<IgnoredAny>) {
         Ok(_) | Err(ClientError::InvalidResponse { .. }) => true,
         Err(ClientError::Refused(body)) => body.code == ErrorCode::Usage,

@@ -2,14 +2,15 @@
 
 use clap::{Args, Subcommand};
 use updraft_api::members::{GuestsRequest, RevokeRequest, TicketChangeRequest, TicketRequest, TokenRequest};
+use updraft_api::messages::ApiRequest;
 use updraft_api::register::TicketsView;
-use updraft_api::requests::TicketsRequest;
-use updraft_api::results::{ClosedTicket, RevokeView};
+use updraft_api::results::{ClosedTicket, GuestsView, RevokeView, TicketView, TokenView};
+use updraft_daemon::legacy;
 
 use super::output::{Painter, printable};
 use super::publisher::open_key;
 use super::table::{Cell, Table};
-use super::{CommandError, ExitCode, GlobalArgs, Output, absolute};
+use super::{CommandError, ExitCode, GlobalArgs, Output, absolute, api};
 
 /// Maximum number of revoked machines that are listed by name.
 const MAX_LISTED: usize = 10;
@@ -42,16 +43,19 @@ enum TicketCommand {
 }
 
 pub(crate) fn ticket(args: TicketArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
-    let client = global.client()?;
+    let data_dir = global.data_dir()?;
+    let mut call = |request| {
+        api::call_or_start::<TicketsView>(&data_dir, request, Vec::new(), output).map(|response| response.view)
+    };
     let view = match args.command {
         Some(TicketCommand::Set(_)) if args.request != TicketRequest::default() => {
             return Err(CommandError::usage("the new terms belong after `set NAME`"));
         }
-        Some(TicketCommand::Set(request)) => client.call(request, output)?,
+        Some(TicketCommand::Set(request)) => call(ApiRequest::ChangeTicket(request))?,
         None if args.list => {
-            let mut view = client.call(TicketsRequest { offset: 0 }, output)?;
+            let mut view = call(ApiRequest::Tickets { offset: 0 })?;
             while view.tickets.len() < view.total {
-                let page = client.call(TicketsRequest { offset: view.tickets.len() }, output)?;
+                let page = call(ApiRequest::Tickets { offset: view.tickets.len() })?;
                 view.total = page.total;
                 view.tickets.extend(page.tickets);
             }
@@ -61,7 +65,7 @@ pub(crate) fn ticket(args: TicketArgs, global: &GlobalArgs, output: &mut Output)
     };
     output.print(&view, render_tickets)?;
     if view.tickets.is_empty() {
-        output.note("this seed knows no ticket; one that it has no record of is listed once a machine has used it");
+        output.note(legacy::NO_TICKETS_NOTE);
     }
     Ok(ExitCode::Ok)
 }
@@ -81,7 +85,8 @@ fn render_tickets(view: &TicketsView, painter: Painter) -> String {
 
 /// Prints a ticket alone on stdout, so that it can go straight into a file or a variable.
 fn print_ticket(request: TicketRequest, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
-    let view = global.client()?.call(request, output)?;
+    let request = ApiRequest::Ticket(request);
+    let view: TicketView = api::call_or_start(&global.data_dir()?, request, Vec::new(), output)?.view;
     output.print(&view, |view, _| format!("{}\n", view.ticket))?;
     output.note(format_args!("fingerprint: {}  (the new machine prints the same)", view.fingerprint));
     if view.name.is_some() {
@@ -102,7 +107,8 @@ fn print_ticket(request: TicketRequest, global: &GlobalArgs, output: &mut Output
 
 /// Prints an access token alone on stdout, so that it can go straight into a file or a variable.
 pub(crate) fn token(request: TokenRequest, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
-    let view = global.client()?.call(request, output)?;
+    let request = ApiRequest::Token(request);
+    let view: TokenView = api::call_or_start(&global.data_dir()?, request, Vec::new(), output)?.view;
     output.print(&view, |view, _| format!("{}\n", view.token))?;
     output.note("keep it secret: whoever has it can download, and report as this device");
     output.note("programs send it as `Authorization: Bearer TOKEN`, or have /token/TOKEN before the path of the URL");
@@ -115,7 +121,8 @@ pub(crate) fn guests(
     output: &mut Output,
 ) -> Result<ExitCode, CommandError> {
     let request = if let GuestsCommand::On(request) = command { request.clone() } else { GuestsRequest::default() };
-    let response = global.client()?.call_with(request, Vec::new(), output)?;
+    let request = ApiRequest::Guests(request);
+    let response = api::call_or_start::<GuestsView>(&global.data_dir()?, request, Vec::new(), output)?;
     output.print(&response.view, |view, _| {
         let text = if view.admitted {
             "everybody can join now; `updraft ticket --guest` prints a ticket that is no secret\n"
@@ -141,7 +148,7 @@ pub(crate) fn revoke(
     let keeps_machines = request.keep_machines;
     let is_undo = request.undo;
     let is_preview = request.unconfirmed && !request.yes;
-    let view = global.client()?.call_with(request, files, output)?.view;
+    let view: RevokeView = api::call_or_start(&global.data_dir()?, ApiRequest::Revoke(request), files, output)?.view;
     if output.is_json() {
         output.json(&view)?;
     } else if is_undo {

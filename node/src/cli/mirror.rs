@@ -13,7 +13,8 @@ use futures::{StreamExt as _, stream};
 use serde::Serialize;
 use updraft_api::client::{ApiClient, ClientError};
 use updraft_api::members::TicketRequest;
-use updraft_api::messages::{ProgressPhase, RequestProgress};
+use updraft_api::messages::{ApiRequest, ProgressPhase, RequestProgress};
+use updraft_api::results::TicketView;
 use updraft_api::views::Schema;
 use updraft_config::bucket::BucketAddress;
 use updraft_platform::tasks::blocking;
@@ -113,9 +114,6 @@ fn content(reader: impl Read + Send + 'static) -> ByteStream {
 
 fn command_error(error: io::Error) -> CommandError {
     match error.downcast::<ClientError>() {
-        Ok(error @ ClientError::Unreachable { .. }) => {
-            CommandError::from(error).with_reason("only a running node serves its files")
-        }
         Ok(error) => error.into(),
         Err(error) => CommandError::error(error.to_string()),
     }
@@ -218,7 +216,7 @@ impl MirrorUpdater {
             return Ok(None);
         }
         // Create the ticket before copying: a machine rejects metadata that is older than its ticket.
-        let ticket = self.missing_ticket().await?;
+        let ticket = self.missing_ticket(output).await?;
         let mut copied = self.copy(output).await?;
         // A copy that is kept up to date gets each stage as it opens.
         copied.warnings.retain(|_| !self.is_watching);
@@ -232,13 +230,14 @@ impl MirrorUpdater {
     }
 
     /// Creates and returns a ticket if the copy is for air-gapped machines (`--plain`) and has no ticket yet.
-    async fn missing_ticket(&self) -> Result<Option<String>, CommandError> {
+    async fn missing_ticket(&self, output: &mut Output) -> Result<Option<String>, CommandError> {
         if !self.filter.is_plain
             || self.target.get(TICKET_FILE, MAX_TICKET_BYTES).await.map_err(command_error)?.is_some()
         {
             return Ok(None);
         }
-        let view = api::Client::Local(self.node.0.clone()).poll(TicketRequest::default())?;
+        let request = ApiRequest::Ticket(TicketRequest::default());
+        let view: TicketView = api::call(&self.node.0, &request, output)?;
         Ok(Some(format!("{}\n", view.ticket)))
     }
 

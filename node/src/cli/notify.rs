@@ -1,10 +1,11 @@
 //! `updraft notify`: tests the delivery of alarms.
 
 use clap::Subcommand;
-use updraft_api::requests::TestAlarmRequest;
+use updraft_api::messages::ApiRequest;
+use updraft_api::results::TestAlarmView;
 
 use super::output::printable;
-use super::{CommandError, ExitCode, GlobalArgs, Output};
+use super::{CommandError, ExitCode, GlobalArgs, Output, api};
 
 #[derive(Debug, Clone, Copy, Subcommand)]
 pub(crate) enum NotifyCommand {
@@ -16,7 +17,7 @@ pub(crate) enum NotifyCommand {
 /// user with other permissions.
 pub(crate) fn run(command: NotifyCommand, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     let NotifyCommand::Test = command;
-    let view = global.client()?.call(TestAlarmRequest {}, output)?;
+    let view: TestAlarmView = api::call(&global.data_dir()?, &ApiRequest::TestAlarm {}, output)?;
     output.print(&view, |view, _| {
         let accepted = view.accepted.iter().map(|target| format!("accepted by {}\n", printable(target)));
         let failed = view.failed.iter().map(|failed| format!("not accepted by {}\n", printable(failed)));

@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use updraft_api::members::TicketRequest;
+use updraft_api::messages::ApiRequest;
+use updraft_api::results::TicketView;
 use updraft_config::text::TicketText;
 use updraft_config::web_seed::WebSeedUrl;
 use updraft_config::{ConfigLayer, NodeRole, SubscriptionConfig};
@@ -16,8 +18,7 @@ use updraft_protocol::ticket::{Ticket, TicketError};
 use super::mirror::TICKET_FILE;
 use super::release_spec::FetchSpec;
 use super::reload::ConfigReloader;
-use super::run_node::{block_on, launch, run_until_stopped};
-use super::signals::listen_for_stop;
+use super::run_node::{block_on, launch, listen_for_stop, run_until_stopped};
 use super::{CommandError, ExitCode, GlobalArgs, Output, absolute};
 
 /// Flags that choose a peer's repository and subscriptions.
@@ -92,26 +93,22 @@ pub(crate) fn run(args: PeerArgs, global: &GlobalArgs, output: &mut Output) -> R
     output.warn_all(&effective.warnings);
     let config = &effective.config;
     // An unused directory may be a container's volume, where root installs for itself and must stay root.
-    if config.startup.data_dir.join("state.db").exists()
-        && let Some(user) = access::become_owner(&config.startup.data_dir)
+    if config.data_dir.join("state.db").exists()
+        && let Some(user) = access::become_owner(&config.data_dir)
     {
-        output.note(format_args!("runs as user '{user}', who owns {}", config.startup.data_dir.display()));
+        output.note(format_args!("runs as user '{user}', who owns {}", config.data_dir.display()));
     }
     let fetch = args.fetch.map(|spec| (spec, done_file));
-    let subscriptions = config.startup.subscriptions.clone();
-    let fingerprint = config
-        .startup
-        .ticket
-        .as_deref()
-        .and_then(|text| text.parse::<Ticket>().ok())
-        .map(|ticket| ticket.fingerprint());
+    let subscriptions = config.subscriptions.clone();
+    let fingerprint =
+        config.ticket.as_deref().and_then(|text| text.parse::<Ticket>().ok()).map(|ticket| ticket.fingerprint());
     block_on(async {
         let signals = listen_for_stop()?;
         let reload = ConfigReloader::listen(flags, &effective)?;
         let node = launch(config.clone()).await?;
         output.note(format_args!("peer {} is up", node.peer_id));
         // After a root rotation, only the node's own ticket has the current fingerprint.
-        let ticket = node.call(TicketRequest::default()).await;
+        let ticket = node.request::<TicketView>(ApiRequest::Ticket(TicketRequest::default())).await;
         if let Some(fingerprint) = ticket.map(|view| view.fingerprint).ok().or(fingerprint) {
             output.note(format_args!("  it trusts the repository with fingerprint {fingerprint}"));
         }

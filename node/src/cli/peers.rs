@@ -1,13 +1,13 @@
 //! `updraft peers`: connected peers, with their artifacts and traffic.
 
 use clap::{Args, Subcommand};
-use updraft_api::requests::{PeersRequest, UnbanRequest};
+use updraft_api::messages::ApiRequest;
 use updraft_api::views::{MemberRole, PeerRow, PeersView};
 use updraft_protocol::units::{bytes, duration, percent, rate};
 
 use super::output::{Painter, Style, printable};
 use super::table::{Cell, Table};
-use super::{CommandError, ExitCode, GlobalArgs, Output};
+use super::{CommandError, ExitCode, GlobalArgs, Output, api};
 
 #[derive(Debug, Args)]
 pub(crate) struct PeersArgs {
@@ -28,12 +28,12 @@ pub(crate) enum PeersCommand {
 /// Lists the peers, or lifts a ban.
 pub(crate) fn run(args: PeersArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
     if let Some(PeersCommand::Unban { peer }) = args.command {
-        let request = UnbanRequest { peer: peer.clone() };
-        let view = global.client()?.call(request, output)?;
+        let request = ApiRequest::Unban { peer: peer.clone() };
+        let view: PeersView = api::call(&global.data_dir()?, &request, output)?;
         output.print(&view, |_, _| format!("{} is no longer banned\n", printable(&peer)))?;
         return Ok(ExitCode::Ok);
     }
-    let view = global.client()?.call(PeersRequest {}, output)?;
+    let view: PeersView = api::call(&global.data_dir()?, &ApiRequest::Peers {}, output)?;
     output.print(&view, render)?;
     if view.peers.is_empty() {
         output.note("no peer is connected; `updraft status` shows what was tried");

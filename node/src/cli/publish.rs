@@ -3,8 +3,7 @@
 use std::fmt::Write as _;
 
 use clap::Args;
-use updraft_api::messages::PublishRequest;
-use updraft_api::requests::RetireRequest;
+use updraft_api::messages::{ApiRequest, PublishRequest, RetireRequest};
 use updraft_api::results::{PublishView, RetireView};
 use updraft_platform::access;
 use updraft_protocol::names::{Platform, normalise_platform};
@@ -107,14 +106,14 @@ pub(crate) fn run(mut args: PublishArgs, global: &GlobalArgs, output: &mut Outpu
     let (request, mut seed) = args.request()?;
     // A ticket that may not watch fails before anything is published.
     let global = GlobalArgs { seed: if wait.is_some() { seed.remote_seed()? } else { None }, ..global.clone() };
-    let response = seed.submit(&data_dir, request, output)?;
+    let response = seed.submit::<PublishView>(&data_dir, ApiRequest::Publish(Box::new(request)), output)?;
     drop(bundle);
     output.print(&response.view, |view, _| render(view))?;
     output.warn_all(&response.view.warnings);
     if response.view.timestamp_version.is_some() {
         response.note_if_offline(output);
     }
-    wait.map_or(Ok(ExitCode::Ok), |wait| wait::follow(&wait, &global.client()?, output))
+    wait.map_or(Ok(ExitCode::Ok), |wait| wait::follow(&wait, &mut wait::seed_api(&global), output))
 }
 
 fn render(view: &PublishView) -> String {
@@ -152,7 +151,7 @@ fn render(view: &PublishView) -> String {
 
 /// Retires old releases: removes them from a product's release list, and re-signs the list with a validity of one year.
 pub(crate) fn retire(args: RetireArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
-    let response = args.seed.submit(&global.data_dir()?, args.request, output)?;
+    let response = args.seed.submit::<RetireView>(&global.data_dir()?, ApiRequest::Retire(args.request), output)?;
     output.print(&response.view, |view, _| render_retired(view))?;
     if response.view.timestamp_version.is_some() {
         response.note_if_offline(output);

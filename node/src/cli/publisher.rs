@@ -9,11 +9,12 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use clap::Args;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use updraft_api::client::{ApiClient, ClientError, decode};
-use updraft_api::messages::PublishRequest;
-use updraft_api::operations::{ApiRequest, Operation};
+use updraft_api::messages::{ApiRequest, PublishRequest};
 use updraft_config::{NodeConfig, NodeRole};
+use updraft_daemon::legacy;
 use updraft_daemon::runtime::publishing::publish as runtime;
 use updraft_daemon::runtime::startup::inspect;
 use updraft_engine::io::Actor;
@@ -25,8 +26,7 @@ use super::api::{self, KeyAccess, NodeResponse};
 use super::passphrase::PassphraseFlags;
 use super::progress::ProgressDisplay;
 use super::remote::RemoteSeed;
-use super::run_node::{block_on, launch};
-use super::signals::listen_for_stop;
+use super::run_node::{block_on, launch, listen_for_stop};
 use super::signer::SignerFlags;
 use super::{CommandError, Output, absolute, peer};
 
@@ -45,13 +45,12 @@ pub(super) struct SeedFlags {
 
 impl SeedFlags {
     /// Requests the node in `data_dir` to sign and publish. If none is running, starts one in this process.
-    pub(super) fn submit<O: Operation>(
+    pub(super) fn submit<R: DeserializeOwned>(
         self,
         data_dir: &Path,
-        operation: O,
+        mut request: ApiRequest,
         output: &mut Output,
-    ) -> Result<NodeResponse<O::Response>, CommandError> {
-        let mut request = operation.into();
+    ) -> Result<NodeResponse<R>, CommandError> {
         if let Some(key) = key_path(&mut request) {
             *key = absolute(key)?;
         }
@@ -69,7 +68,13 @@ impl SeedFlags {
             Ok(()) => {
                 // Packing may take longer than the node waits for a request.
                 let files = open_files(data_dir, &mut request, output)?;
-                (api::call_socket(ApiClient::connect(data_dir)?, &request, files, output)?, false)
+                if let ApiRequest::Publish(request) = &mut request
+                    && request.content.is_some()
+                    && let Ok(node) = api::call(data_dir, &ApiRequest::Status { explain: false }, output)
+                {
+                    legacy::adapt_publish_request(request, &node);
+                }
+                (api::call_with(ApiClient::connect(data_dir)?, &request, files, output)?, false)
             }
             Err(ClientError::Unreachable { .. }) if inspect::role(data_dir) == NodeRole::Seed => {
                 let files = if has_signers { Vec::new() } else { open_files(data_dir, &mut request, output)? };
@@ -105,11 +110,8 @@ impl SeedFlags {
         };
         let keys = self.key_access(output)?;
         let ticket = self.join.as_deref().map(peer::read_ticket).transpose()?.map(|ticket| ticket.to_string());
-        let mut config = NodeConfig::new(data_dir, NodeRole::Peer)?;
-        config.startup.ticket = ticket;
-        config.startup.listen = Vec::new();
-        config.startup.launched_from = None;
-        config.startup.adopt_wait_seconds = 0;
+        let defaults = NodeConfig::new(data_dir, NodeRole::Peer)?;
+        let config = NodeConfig { ticket, listen: Vec::new(), launched_from: None, adopt_wait_seconds: 0, ..defaults };
         access::as_owner(data_dir, || {
             block_on(async {
                 let mut signals = listen_for_stop()?;

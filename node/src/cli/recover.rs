@@ -3,6 +3,7 @@
 use clap::Args;
 use updraft_api::client::ApiClient;
 use updraft_config::NodeRole;
+use updraft_daemon::legacy;
 use updraft_daemon::runtime::RecoveryReport;
 use updraft_daemon::runtime::startup::inspect;
 use updraft_daemon::runtime::startup::open::{OpenError, wall_clock};
@@ -90,6 +91,9 @@ fn print_report(report: &RecoveryReport, output: &mut Output) {
     }
     if report.waiting > 0 {
         output.note(format_args!("{} machines wait for your approval: updraft fleet admit", report.waiting));
+    }
+    if report.restricted > 0 {
+        output.note(legacy::restricted_note(report.restricted));
     }
     if report.had_bucket {
         output.note("bucket.key was deleted: start the seed with an empty bucket and new credentials, and give the new key to the standby");

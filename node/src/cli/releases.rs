@@ -1,7 +1,7 @@
 //! `updraft releases`: lists the releases known to the node.
 
 use clap::Args;
-use updraft_api::requests::ReleasesRequest;
+use updraft_api::messages::ApiRequest;
 use updraft_api::traffic::format_copies;
 use updraft_api::views::{ReleaseRow, ReleasesView};
 use updraft_protocol::names::Product;
@@ -9,18 +9,16 @@ use updraft_protocol::units::{bytes, percent};
 
 use super::output::{Painter, Style};
 use super::table::{Cell, Table};
-use super::{CommandError, ExitCode, GlobalArgs, Output};
+use super::{CommandError, ExitCode, GlobalArgs, Output, api};
 
 #[derive(Debug, Args)]
 pub(crate) struct ReleasesArgs {
     /// Only releases of this product
     pub product: Option<Product>,
-    #[command(flatten)]
-    pub join: super::remote::JoinFlag,
 }
 
-pub(crate) fn run(args: &ReleasesArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
-    let view = global.client()?.call(ReleasesRequest { product: args.product.clone() }, output)?;
+pub(crate) fn run(args: ReleasesArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
+    let view: ReleasesView = api::call(&global.data_dir()?, &ApiRequest::Releases { product: args.product }, output)?;
     output.print(&view, render)?;
     if view.releases.is_empty() {
         output.note("no releases are known; publish one at the seed, or wait for the first head (`updraft status`)");

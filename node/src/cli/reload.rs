@@ -2,12 +2,12 @@
 //!
 //! An invalid configuration changes nothing. The flags that the node was started with stay in effect.
 
+use updraft_config::settings::APPLIED_AT_RUNTIME;
 use updraft_config::{ConfigLayer, EffectiveConfig, SettingView};
 use updraft_daemon::runtime::RunningNode;
-use updraft_engine::io::LiveSettings;
 use updraft_platform::signals;
 
-use super::signals::listen_for_reload;
+use super::run_node::cannot_listen;
 use super::{CommandError, Output};
 
 /// Reloads the configuration of a running node.
@@ -16,7 +16,6 @@ pub(super) struct ConfigReloader {
     requests: signals::ReloadSignal,
     flags: ConfigLayer,
     in_effect: Vec<SettingView>,
-    settings: LiveSettings,
 }
 
 /// The keys of the settings that a reload changed.
@@ -31,14 +30,9 @@ impl ConfigReloader {
     /// Must be called inside a tokio runtime.
     pub(super) fn listen(flags: ConfigLayer, config: &EffectiveConfig) -> Result<Self, CommandError> {
         // This process may have switched to another user, whose default data directory differs.
-        let flags = ConfigLayer { data_dir: Some(config.config.startup.data_dir.clone()), ..flags };
-        let requests = listen_for_reload()?;
-        Ok(Self { requests, flags, in_effect: config.values.clone(), settings: config.config.settings.clone() })
-    }
-
-    /// The live settings as of the last reload, for a node that is restarted in this process.
-    pub(super) fn settings(&self) -> &LiveSettings {
-        &self.settings
+        let flags = ConfigLayer { data_dir: Some(config.config.data_dir.clone()), ..flags };
+        let requests = signals::ReloadSignal::listen().map_err(|error| cannot_listen(&error))?;
+        Ok(Self { requests, flags, in_effect: config.values.clone() })
     }
 
     /// Waits for a reload request.
@@ -56,8 +50,8 @@ impl ConfigReloader {
             }
         };
         output.warn_all(&effective.warnings);
-        let changes = self.apply(effective);
-        node.configure(self.settings.clone()).await;
+        let changes = self.apply(effective.values);
+        node.configure(effective.config).await;
         let list = |keys: &[&str]| if keys.is_empty() { "nothing".to_owned() } else { keys.join(", ") };
         output.note(format_args!("configuration read again; changed: {}", list(&changes.applied)));
         if !changes.need_restart.is_empty() {
@@ -65,13 +59,12 @@ impl ConfigReloader {
         }
     }
 
-    fn apply(&mut self, new: EffectiveConfig) -> SettingChanges {
-        self.settings = new.config.settings;
+    fn apply(&mut self, new: Vec<SettingView>) -> SettingChanges {
         let mut changes = SettingChanges::default();
-        for SettingView { key, value, .. } in new.values {
+        for SettingView { key, value, .. } in new {
             let before = self.in_effect.iter_mut().find(|setting| setting.key == key);
             let Some(before) = before.filter(|before| before.value != value) else { continue };
-            if new.live_keys.contains(&key) {
+            if APPLIED_AT_RUNTIME.contains(&key) {
                 changes.applied.push(key);
                 before.value = value;
             } else {
@@ -98,10 +91,9 @@ mod tests {
         assert_eq!(reload.flags.data_dir, Some("/nonexistent/updraft".into()));
         let other =
             ConfigLayer { mdns: Some(true), upload_limit: Some(RateLimit(Some(1 << 20))), ..ConfigLayer::default() };
-        let changes = reload.apply(load(other.clone()));
+        let changes = reload.apply(load(other.clone()).values);
         assert_eq!(changes, SettingChanges { applied: vec!["upload_limit"], need_restart: vec!["mdns"] });
-        assert_eq!(reload.settings().limits.always.upload_bytes_per_second, Some(1 << 20));
-        let changes = reload.apply(load(other));
+        let changes = reload.apply(load(other).values);
         assert_eq!(changes, SettingChanges { applied: vec![], need_restart: vec!["mdns"] });
     }
 }

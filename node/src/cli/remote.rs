@@ -9,10 +9,9 @@ use clap::Args;
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
-use updraft_api::messages::ErrorBody;
-use updraft_api::operations::ApiRequest;
-use updraft_api::permission::no_operator;
+use updraft_api::messages::{ApiRequest, ErrorBody};
 use updraft_config::{NodeConfig, NodeRole};
+use updraft_daemon::runtime::api::remote::no_operator;
 use updraft_daemon::runtime::{RunningNode, start};
 use updraft_protocol::members::TicketSecret;
 use updraft_protocol::ticket::Ticket;
@@ -51,13 +50,16 @@ impl RemoteSeed {
         let data_dir = tempfile::tempdir().map_err(failed)?;
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().map_err(failed)?;
-        let mut config = NodeConfig::new(&data_dir.path().join("node"), NodeRole::Peer)?;
+        let defaults = NodeConfig::new(&data_dir.path().join("node"), NodeRole::Peer)?;
         let ticket = Some(ticket.to_string());
-        config.startup.ticket = ticket;
-        config.startup.listen = Vec::new();
-        config.startup.http = None;
-        config.startup.launched_from = None;
-        config.startup.adopt_wait_seconds = 0;
+        let config = NodeConfig {
+            ticket,
+            listen: Vec::new(),
+            http: None,
+            launched_from: None,
+            adopt_wait_seconds: 0,
+            ..defaults
+        };
         let node = Some(runtime.block_on(start(config))?);
         Ok(Arc::new(Self { node, runtime, _data_dir: data_dir }))
     }

@@ -1,14 +1,15 @@
 //! Runs a node in the foreground, for `seed`, `peer` and `demo`.
 
 use std::future::Future;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::FutureExt as _;
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
-use updraft_api::messages::ErrorCode;
-use updraft_api::requests::FetchRequest;
+use updraft_api::messages::{ApiRequest, ErrorCode};
+use updraft_api::results::FetchView;
 use updraft_config::NodeConfig;
 use updraft_daemon::runtime::failover::{FailoverError, serve_standby, stand_by};
 use updraft_daemon::runtime::{RunningNode, StartError, start};
@@ -74,7 +75,7 @@ pub(super) async fn launch_or_stand_by(
     let deadline = tokio::time::Instant::now() + retry_for;
     loop {
         // Wait for the ports: a peer would otherwise choose another one, and keep it.
-        while tokio::time::Instant::now() < deadline && !swarm::ports_are_free(&config.startup.listen) {
+        while tokio::time::Instant::now() < deadline && !swarm::ports_are_free(&config.listen) {
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
         let leader = match start(config.clone()).await {
@@ -109,13 +110,23 @@ pub(super) async fn launch_or_stand_by(
     }
 }
 
+/// Listens for stop requests. Call it before starting a node, so that a request during the start leads to a graceful
+/// shutdown.
+pub(super) fn listen_for_stop() -> Result<StopSignals, CommandError> {
+    StopSignals::listen().map_err(|error| cannot_listen(&error))
+}
+
+pub(super) fn cannot_listen(error: &io::Error) -> CommandError {
+    CommandError::error(format!("signals cannot be listened for: {error}"))
+}
+
 /// Fetches one artifact into its output file, then creates `done_file` to signal completion. The node keeps running.
 async fn fetch(node: &RunningNode, spec: &FetchSpec, done_file: Option<&Path>) -> Result<PathBuf, CommandError> {
     loop {
         let product = spec.release.product.clone();
         let version = spec.release.version.clone();
-        let request = FetchRequest { product, version, platform: None, output: Some(spec.output.clone()) };
-        match node.call(request).await {
+        let request = ApiRequest::Fetch { product, version, platform: None, output: Some(spec.output.clone()) };
+        match node.request::<FetchView>(request).await {
             Ok(view) => {
                 if let Some(done_file) = done_file {
                     let written = atomic::write(done_file, b"complete and verified\n", 0o644);
@@ -136,7 +147,7 @@ async fn fetch(node: &RunningNode, spec: &FetchSpec, done_file: Option<&Path>) -
 /// `to_fetch` names. Restarts a node that needs a new identity, and puts a seed that lost the leadership on standby.
 pub(super) async fn run_until_stopped(
     mut node: RunningNode,
-    mut config: NodeConfig,
+    config: NodeConfig,
     mut signals: StopSignals,
     mut reload: ConfigReloader,
     to_fetch: Option<(FetchSpec, Option<PathBuf>)>,
@@ -151,7 +162,6 @@ pub(super) async fn run_until_stopped(
         if let Some(code) = code {
             return Ok(code);
         }
-        config.settings.clone_from(reload.settings());
         let Some(next) = launch_or_stand_by(&config, RESTART_TIMEOUT, &mut signals, output).await? else {
             return Ok(ExitCode::Ok);
         };

@@ -1,14 +1,14 @@
 //! `updraft seed`: run the node that owns the repository.
 
 use clap::Args;
-use updraft_api::requests::StatusRequest;
+use updraft_api::messages::ApiRequest;
+use updraft_api::views::StatusView;
 use updraft_config::{ConfigLayer, NodeRole};
 use updraft_platform::access;
 
 use super::failover::FailoverArgs;
 use super::reload::ConfigReloader;
-use super::run_node::{NO_RETRY, block_on, launch_or_stand_by, run_until_stopped};
-use super::signals::listen_for_stop;
+use super::run_node::{NO_RETRY, block_on, launch_or_stand_by, listen_for_stop, run_until_stopped};
 use super::{CommandError, ExitCode, GlobalArgs, Output};
 
 #[derive(Debug, Args)]
@@ -27,7 +27,7 @@ pub(crate) fn run(args: SeedArgs, global: &GlobalArgs, output: &mut Output) -> R
     let mut effective = updraft_config::load(flags.clone())?;
     let key = take_over.key()?;
     output.warn_all(&effective.warnings);
-    let data_dir = effective.config.startup.data_dir.clone();
+    let data_dir = effective.config.data_dir.clone();
     if let Some(user) = access::become_owner(&data_dir) {
         output.note(format_args!("runs as user '{user}', who owns {}", data_dir.display()));
     }
@@ -50,7 +50,7 @@ pub(crate) fn run(args: SeedArgs, global: &GlobalArgs, output: &mut Output) -> R
             output.note(format_args!("  http://{http}/update"));
         }
         // The ticket itself is secret, and this line goes into a log.
-        let status = node.call(StatusRequest { explain: false }).await?;
+        let status: StatusView = node.request(ApiRequest::Status { explain: false }).await?;
         output.note(format_args!("fingerprint {}; `updraft ticket` prints a ticket", status.repository.fingerprint));
         run_until_stopped(node, effective.config, signals, reload, None, output).await
     })

@@ -12,8 +12,8 @@ use serde_json::json;
 use toml::de::DeTable;
 use updraft_api::views::Schema;
 use updraft_config::{
-    AssignedTemplate, CONFIG_NAME, ConfigLayer, ContainerEngine, EffectiveConfig, NodeRole, SettingSource, SettingView,
-    StartupConfig, SubscriptionConfig, default_data_dir,
+    AssignedTemplate, CONFIG_NAME, ConfigLayer, ContainerEngine, EffectiveConfig, NodeConfig, NodeRole, SettingSource,
+    SettingView, SubscriptionConfig, default_data_dir,
 };
 use updraft_daemon::runtime::failover::is_saved_key;
 use updraft_daemon::runtime::startup::inspect;
@@ -100,17 +100,15 @@ pub(crate) fn run(command: SetupCommand, global: &GlobalArgs, output: &mut Outpu
             let flags = args.take_over.settings(flags);
             let key = args.take_over.key()?;
             let (mut config, mut text) = check(flags.clone(), unit, has_run, output)?;
-            let data_dir = &config.config.startup.data_dir;
+            let data_dir = &config.config.data_dir;
             let key = key.filter(|key| !access::as_owner(data_dir, || is_saved_key(data_dir, key)));
             let is_failover = key.is_some() || args.take_over.take_over.is_some();
             if args.take_over.is_set() {
                 let node_config = &config.config;
-                access::as_owner(&node_config.startup.data_dir, || {
-                    block_on(args.take_over.run(key, node_config, output))
-                })?;
+                access::as_owner(&node_config.data_dir, || block_on(args.take_over.run(key, node_config, output)))?;
                 (config, text) = check(flags, unit, has_run, output)?;
-            } else if inspect::role(&config.config.startup.data_dir) != NodeRole::Seed {
-                let view = init::create(&config.config.startup.data_dir, args.init, output)?;
+            } else if inspect::role(&config.config.data_dir) != NodeRole::Seed {
+                let view = init::create(&config.config.data_dir, args.init, output)?;
                 // Print now, because a later step may fail.
                 if !output.is_json() {
                     output.text(init::render(&view))?;
@@ -128,7 +126,7 @@ pub(crate) fn run(command: SetupCommand, global: &GlobalArgs, output: &mut Outpu
             let unit = "updraft-peer.service";
             let containers = args.containers;
             let lacks_template =
-                || updraft_config::load(ConfigLayer::default()).is_ok_and(|old| old.config.startup.assigned.is_none());
+                || updraft_config::load(ConfigLayer::default()).is_ok_and(|old| old.config.assigned.is_none());
             let assigned = (args.assigned || containers.is_some() && lacks_template()).then(AssignedTemplate::packaged);
             let mut flags = ConfigLayer { assigned, containers, ..args.follow.settings(args.node, global)? };
             // A machine that is set up already keeps its output to itself, as it has done so far.
@@ -136,12 +134,12 @@ pub(crate) fn run(command: SetupCommand, global: &GlobalArgs, output: &mut Outpu
             let reports_by_default = is_new && flags.report_output.is_none();
             flags.report_output = flags.report_output.or(is_new.then_some(true));
             let (config, text) = check(flags, unit, has_run, output)?;
-            if config.config.startup.ticket.is_none() {
+            if config.config.ticket.is_none() {
                 return Err(CommandError::usage("a peer needs a ticket: --join TICKET|FILE")
                     .with_hint("print a ticket at the seed with `updraft ticket`"));
             }
-            if inspect::role(&config.config.startup.data_dir) == NodeRole::Seed {
-                return Err(OpenError::IsASeed(config.config.startup.data_dir).into());
+            if inspect::role(&config.config.data_dir) == NodeRole::Seed {
+                return Err(OpenError::IsASeed(config.config.data_dir).into());
             }
             let changed = start_service(&config, &text, unit, containers.map_or(Ok(false), set_up_engine)?)?;
             if reports_by_default {
@@ -151,7 +149,7 @@ pub(crate) fn run(command: SetupCommand, global: &GlobalArgs, output: &mut Outpu
                 );
             }
             if !args.no_wait {
-                enrolment::wait(&config.config.startup.data_dir, output)?;
+                enrolment::wait(&config.config.data_dir, output)?;
             }
             let view = SetupView { schema: Schema, unit, changed, created: None };
             (view, "The peer runs. `updraft status` shows what it does.\n")
@@ -185,7 +183,7 @@ fn check(
     })?;
     let config = load(flags, has_run)?;
     let data_dir = default_data_dir()?;
-    if config.config.startup.data_dir != data_dir {
+    if config.config.data_dir != data_dir {
         return Err(CommandError::usage(format!("the service keeps its data in {}", data_dir.display()))
             .with_hint("leave out --data-dir and UPDRAFT_DATA_DIR"));
     }
@@ -208,10 +206,10 @@ fn load(flags: ConfigLayer, has_run: bool) -> Result<EffectiveConfig, CommandErr
 /// only the configuration file names: that user owns the file, and must not choose which directories root gives away.
 /// An existing directory keeps its owner. Returns whether a directory was created.
 fn prepare_directories(config: &EffectiveConfig) -> Result<bool, CommandError> {
-    let data_dir = &config.config.startup.data_dir;
+    let data_dir = &config.config.data_dir;
     let mut has_created = false;
     let is_named = |key: &str| config.values.iter().any(|row| row.key == key && row.source == SettingSource::Flag);
-    let own = config.config.startup.subscriptions.iter().filter_map(|one| one.directory.as_deref());
+    let own = config.config.subscriptions.iter().filter_map(|one| one.directory.as_deref());
     let own = own.map(|directory| (directory, is_named("subscriptions")));
     let assigned = is_named("assigned").then_some((Path::new(AssignedTemplate::PACKAGED_DIR), true));
     for (directory, is_named) in own.chain(assigned) {
@@ -243,7 +241,7 @@ fn create_directory(directory: &Path, data_dir: &Path) -> io::Result<()> {
 /// `has_changed`. Returns whether it did.
 fn start_service(config: &EffectiveConfig, text: &str, unit: &str, has_changed: bool) -> Result<bool, CommandError> {
     let has_changed = prepare_directories(config)? || has_changed;
-    let data_dir = &config.config.startup.data_dir;
+    let data_dir = &config.config.data_dir;
     if !has_changed && service::is_enabled_and_active(unit) && access::as_owner(data_dir, || is_loaded(data_dir, text))
     {
         return Ok(false);
@@ -269,15 +267,15 @@ fn is_loaded(data_dir: &Path, text: &str) -> bool {
 /// Returns the text of the configuration file with the flags added. Flags change no existing value except the ticket
 /// and the labels, because a machine may need new ones.
 fn merged_text(config: &EffectiveConfig) -> Result<String, CommandError> {
-    let data_dir = Some(config.config.startup.data_dir.clone());
+    let data_dir = Some(config.config.data_dir.clone());
     let file = updraft_config::load(ConfigLayer {
         data_dir,
-        default_role: Some(config.config.startup.role),
+        default_role: Some(config.config.role),
         ..ConfigLayer::default()
     })?;
     let mut old = match &file.file {
         // Read with the rights of the data directory's owner, who may have replaced the file by a link.
-        Some(path) => access::as_owner(&config.config.startup.data_dir, || updraft_config::file::read_text(path))
+        Some(path) => access::as_owner(&config.config.data_dir, || updraft_config::file::read_text(path))
             .map_err(|error| CommandError::error(format!("cannot read {}: {error}", path.display())))?,
         None => String::new(),
     };
@@ -289,7 +287,7 @@ fn merged_text(config: &EffectiveConfig) -> Result<String, CommandError> {
         match (flag.key, own.value.as_str(), flag.value.as_str()) {
             _ if own.source == SettingSource::Default => added.push(flag.clone()),
             _ if own.value == flag.value => {}
-            ("subscriptions", ..) => added.extend(new_subscriptions(&config.config.startup, &file.config.startup)),
+            ("subscriptions", ..) => added.extend(new_subscriptions(&config.config, &file.config)),
             ("labels", ..) => {
                 old = without_labels(&old);
                 added.push(flag.clone());
@@ -299,7 +297,7 @@ fn merged_text(config: &EffectiveConfig) -> Result<String, CommandError> {
                 old = old.replace(before, new);
             }
             _ => {
-                let path = config.config.startup.data_dir.join(CONFIG_NAME);
+                let path = config.config.data_dir.join(CONFIG_NAME);
                 let hint = if flag.key == "ticket" {
                     "docs/how-to/let-machines-in.md says how a machine changes to another repository"
                 } else {
@@ -318,7 +316,7 @@ fn merged_text(config: &EffectiveConfig) -> Result<String, CommandError> {
 
 /// Returns the subscriptions in `flags` that the configuration file lacks; `None` if there are none. Subscriptions in
 /// the file keep their activation settings.
-fn new_subscriptions(flags: &StartupConfig, file: &StartupConfig) -> Option<SettingView> {
+fn new_subscriptions(flags: &NodeConfig, file: &NodeConfig) -> Option<SettingView> {
     let is_new =
         |one: &&SubscriptionConfig| file.subscriptions.iter().all(|known| known.to_string() != one.to_string());
     let new: Vec<_> = flags.subscriptions.iter().filter(is_new).collect();

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use clap::Args;
-use updraft_api::requests::StatusRequest;
+use updraft_api::messages::ApiRequest;
 use updraft_api::traffic::{ArtifactView, LimitsView, TrafficView, format_copies};
 use updraft_api::views::{
     GateVerdict, HeadView, InstallState, MemberRole, Reachability, ReachabilityView, RepositoryView, StatusView,
@@ -15,19 +15,17 @@ use updraft_protocol::units::{bytes, duration, percent, rate};
 
 use super::output::{Painter, Style, printable};
 use super::table::{Cell, Table};
-use super::{CommandError, ExitCode, GlobalArgs, Output, failover, gc};
+use super::{CommandError, ExitCode, GlobalArgs, Output, api, failover, gc};
 
 #[derive(Debug, Args)]
 pub(crate) struct StatusArgs {
     /// Show every gate (condition for an install), whether it is open, and when it may open
     #[arg(long)]
     pub explain: bool,
-    #[command(flatten)]
-    pub join: super::remote::JoinFlag,
 }
 
 pub(crate) fn run(args: &StatusArgs, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
-    let view = global.client()?.call(StatusRequest { explain: args.explain }, output)?;
+    let view: StatusView = api::call(&global.data_dir()?, &ApiRequest::Status { explain: args.explain }, output)?;
     output.print(&view, render)?;
     // The exit code alerts scripts to a repository key that is compromised, or in use by two seeds.
     Ok(match (view.repository.equivocations.is_empty(), &view.second_seed) {

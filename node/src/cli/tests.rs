@@ -5,9 +5,9 @@ use std::path::Path;
 
 use updraft_api::client::ApiClient;
 use updraft_api::members::TicketRequest;
-use updraft_api::messages::{ErrorBody, ErrorCode, EventView, ProgressPhase, RequestProgress, ResponseLine};
-use updraft_api::operations::{ApiRequest, ApiResponse};
-use updraft_api::requests::{InstallRequest, StatusRequest};
+use updraft_api::messages::{
+    ApiRequest, ApiResponse, ErrorBody, ErrorCode, EventView, ProgressPhase, RequestProgress, ResponseLine,
+};
 use updraft_api::results::RevokeView;
 use updraft_api::routes;
 use updraft_api::test_util::{sample_equivocation, sample_revocation, sample_status};
@@ -84,7 +84,7 @@ fn status_as_json_is_the_view_on_one_line() {
         vec![ResponseLine::Result(ApiResponse::Status(Box::new(view.clone())))],
     );
     assert_eq!(result.expect("answers"), ExitCode::Ok);
-    assert_eq!(request, ApiRequest::Status(StatusRequest { explain: true }));
+    assert_eq!(request, ApiRequest::Status { explain: true });
     assert_eq!(out, format!("{}\n", serde_json::to_string(&view).expect("serializable")));
     assert_eq!(err, "");
 }
@@ -113,7 +113,7 @@ fn channel_arguments_become_the_matching_request() {
     let request = |channel: &str, change, dry_run| {
         let product = "editor".parse().expect("a name");
         let channel = channel.parse().expect("a name");
-        ApiRequest::ChangeChannel(ChannelRequest { product, channel, change, dry_run })
+        ApiRequest::ChangeChannel(Box::new(ChannelRequest { product, channel, change, dry_run }))
     };
     let version = semver::Version::new(1, 1, 0);
     let settings = ChannelSettings {
@@ -218,7 +218,7 @@ fn membership_arguments_become_the_matching_request() {
 #[test]
 fn a_new_ticket_goes_to_stdout_and_revoked_machines_to_stderr() {
     let view = sample_revocation();
-    let lines = |view: &RevokeView| vec![ResponseLine::Result(ApiResponse::Revoke(Box::new(view.clone())))];
+    let lines = |view: &RevokeView| vec![ResponseLine::Result(ApiResponse::Revoke(view.clone()))];
     let (_, _, out, err) = against_node("revoke kiosk-4", lines(&view));
     assert_eq!(out, "updraft1:def\n");
     let id = view.machines[0].peer_id.short();
@@ -311,10 +311,7 @@ fn progress_goes_to_stderr_and_never_to_stdout() {
         against_node("install editor@1.1.0 --now", vec![progress, ResponseLine::Error(error)]);
     assert_eq!(result.expect_err("failed").exit_code(), ExitCode::RolledBack);
     let product = "editor".parse().expect("a name");
-    assert_eq!(
-        request,
-        ApiRequest::Install(InstallRequest { product, version: Some(semver::Version::new(1, 1, 0)), now: true })
-    );
+    assert_eq!(request, ApiRequest::Install { product, version: Some(semver::Version::new(1, 1, 0)), now: true });
     assert_eq!(out, "");
     assert_eq!(err, "staging 50 %, 1 B of 2 B\n");
 }
@@ -333,28 +330,13 @@ fn events_are_a_json_object_a_line_and_losses_go_to_stderr() {
             fields: serde_json::Map::new(),
         })
     };
-    let lines = || {
-        vec![event(1), ResponseLine::Dropped(3), event(5), ResponseLine::Result(ApiResponse::Events(Box::default()))]
-    };
+    let lines = || vec![event(1), ResponseLine::Dropped(3), event(5), ResponseLine::Result(ApiResponse::Done {})];
     let (_, _, out, err) = against_node("events --json", lines());
     assert_eq!(out.lines().count(), 2);
     assert!(out.starts_with(r#"{"seq":1,"at":"1970-01-01T00:00:00Z","kind":"peer_connected""#), "{out}");
     assert!(err.contains("3 events were lost"), "{err}");
     let (_, _, out, _) = against_node("events", lines());
     assert!(out.starts_with("1970-01-01T00:00:00Z  peer_connected        hello\u{fffd}[2J\n"), "{out}");
-}
-
-#[test]
-fn a_stopped_seed_answers_the_queries_about_what_it_has_saved() {
-    let dir = tempfile::tempdir().expect("a directory");
-    drop(updraft_daemon::runtime::startup::open::NodeStorage::create(dir.path(), &[]).expect("a new repository"));
-    let code = |line| without_node(line, dir.path()).0.unwrap_or_else(|error| error.exit_code());
-    for line in ["releases", "history", "fleet", "channel show", "ticket --list"] {
-        assert_eq!(code(line), ExitCode::Ok, "{line}");
-    }
-    for line in ["status", "peers", "events"] {
-        assert_eq!(code(line), ExitCode::NodeUnreachable, "{line}");
-    }
 }
 
 #[test]
@@ -458,10 +440,10 @@ fn a_peers_flags_become_its_configuration() {
     let CliCommand::Peer(args) = cli.command else { panic!("another command") };
     let flags = args.follow.settings(args.node, &cli.global).expect("valid");
     let config = updraft_config::load(flags).expect("valid").config;
-    let subscriptions: Vec<_> = config.startup.subscriptions.iter().map(ToString::to_string).collect();
+    let subscriptions: Vec<_> = config.subscriptions.iter().map(ToString::to_string).collect();
     assert_eq!(subscriptions, ["a:stable=/opt/a", "b:beta"]);
-    assert_eq!(config.startup.listen, ["/ip4/127.0.0.1/tcp/0"]);
-    assert_eq!(config.startup.http.map(|a| a.port()), Some(0));
+    assert_eq!(config.listen, ["/ip4/127.0.0.1/tcp/0"]);
+    assert_eq!(config.http.map(|a| a.port()), Some(0));
     assert_eq!(args.fetch.map(|f| f.output), Some("/tmp/c".into()));
     assert_eq!(args.done_file, Some("/tmp/done".into()));
 }

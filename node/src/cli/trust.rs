@@ -1,9 +1,10 @@
 //! `updraft clock trust` and `updraft metadata trust`: operator overrides of the node's safety checks.
 
 use clap::Subcommand;
-use updraft_api::requests::{TrustClockRequest, TrustMetadataRequest};
+use updraft_api::messages::ApiRequest;
+use updraft_api::views::StatusView;
 
-use super::{CommandError, ExitCode, GlobalArgs, Output};
+use super::{CommandError, ExitCode, GlobalArgs, Output, api};
 
 #[derive(Debug, Clone, Copy, Subcommand)]
 pub(crate) enum ClockCommand {
@@ -23,7 +24,7 @@ pub(crate) fn trust_clock(
     global: &GlobalArgs,
     output: &mut Output,
 ) -> Result<ExitCode, CommandError> {
-    let view = global.client()?.call(TrustClockRequest {}, output)?;
+    let view: StatusView = api::call(&global.data_dir()?, &ApiRequest::TrustClock {}, output)?;
     output.print(&view, |view, _| {
         view.clock.as_ref().map_or_else(String::new, |clock| match &clock.reason {
             None => format!("the clock is trusted: {}\n", clock.now),
@@ -41,7 +42,8 @@ pub(crate) fn trust_metadata(
     global: &GlobalArgs,
     output: &mut Output,
 ) -> Result<ExitCode, CommandError> {
-    let response = global.client()?.call_with(TrustMetadataRequest {}, Vec::new(), output)?;
+    let data_dir = global.data_dir()?;
+    let response = api::call_or_start::<StatusView>(&data_dir, ApiRequest::TrustMetadata {}, Vec::new(), output)?;
     output.print(&response.view, |_, _| "the seed signs again, on top of the metadata that it has\n".to_owned())?;
     Ok(ExitCode::Ok)
 }

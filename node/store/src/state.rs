@@ -10,7 +10,6 @@ mod facts;
 mod fleet;
 mod history;
 mod installs;
-pub mod keys;
 mod memory;
 mod peers;
 mod repository;
@@ -32,6 +31,7 @@ use updraft_platform::atomic::steps::{self, DiskStep};
 use updraft_platform::file::{free_space, open_private, reserve};
 use updraft_platform::lock::lock;
 
+pub use self::artifacts::VouchedKeys;
 pub use self::installs::DirectoryReleases;
 use super::schema;
 

@@ -1,8 +1,8 @@
-//! The pointer to one release, which older channel files and the responses of the local API have.
+//! The channel file as 0.1.0 reads and writes it. No other module knows its fields.
 //!
-//! A channel file stays as it was signed until the channel changes. In a file of 0.1.0, the pointer is all there is.
-//! 0.2.0 wrote it as a projection of the offers, with a digest. If that does not match, a seed with 0.1.0 has changed the
-//! pointer since, and its changes hold. This version writes no pointer into the file.
+//! 0.1.0 knows one release for each channel. So the file has a projection of the offers at its top level, which never
+//! offers a machine more than the list does, and the list in the field `rollouts`, which a seed with 0.1.0 preserves
+//! without reading it. A digest shows whether such a seed has changed the projection. If so, its changes hold.
 
 use semver::Version;
 use serde::{Deserialize, Serialize};
@@ -12,19 +12,23 @@ use crate::canonical::{self, is_default};
 use crate::digest::Digest;
 use crate::limits::MAX_ROLLOUT_STAGES;
 use crate::names::optional_version_from_json;
-use crate::node_status::Label;
+use crate::node_status::{Label, Labels, NodeStatus};
 use crate::rollout::{
     ChannelPause, ChannelPolicy, MAX_OFFERS, MachineSelector, Offer, PastOffer, PolicyError, RolloutSchedule,
     RolloutStage, StageTarget, StageTime, check_count,
 };
 use crate::time::UtcTime;
 
-/// The field of `rollouts` that holds the digest of the projection.
+/// The field that holds the parts of a policy that 0.1.0 does not know.
+const NESTED: &str = "rollouts";
+/// The field of `NESTED` that holds the digest of the projection.
 const DIGEST: &str = "projection";
+/// The fields of a policy that 0.1.0 does not have, or could not read.
+const NESTED_FIELDS: [&str; 7] = ["offers", "past", "pause", "advance", "has_reports", "plan", "assigned_to"];
 
 const EPOCH: UtcTime = UtcTime::EPOCH;
 
-/// The newest offer of a channel, as a pointer to one release.
+/// The fields with which 0.1.0 points a channel to one release, in its file and in responses of the local API.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
@@ -83,12 +87,12 @@ pub struct LabelStage {
 }
 
 /// The top level of a channel file.
-#[derive(Deserialize)]
-pub(crate) struct FileWithPointer {
+#[derive(Serialize, Deserialize)]
+struct LegacyFile {
     #[serde(flatten)]
-    pub pointer: ReleasePointer,
+    pointer: ReleasePointer,
     #[serde(flatten)]
-    pub rest: Map<String, Value>,
+    rest: Map<String, Value>,
 }
 
 impl Default for TimedRollout {
@@ -188,9 +192,14 @@ impl ReleasePointer {
         }
     }
 
-    /// The version, start and rollout that 0.2.0 wrote for `policy`.
-    fn projection(policy: &ChannelPolicy) -> Self {
-        let mut pointer = Self::new(policy, None);
+    /// The projection for nodes with 0.1.0. A halted offer reaches nobody, so that they follow `previous`.
+    fn for_nodes(policy: &ChannelPolicy) -> Self {
+        let is_for_all = |offer: &&Offer| match policy.pause {
+            Some(_) => policy.is_good(offer, EPOCH),
+            None => policy.is_active(offer) && policy.is_complete(offer, EPOCH),
+        };
+        let mut pointer =
+            Self::new(policy, policy.offers.iter().rev().skip(1).find(is_for_all).map(|offer| &offer.version));
         if pointer.is_halted {
             pointer.rollout =
                 TimedRollout { stages: vec![PercentStage { percent: 0, at: EPOCH }], ..TimedRollout::default() };
@@ -204,14 +213,13 @@ impl ReleasePointer {
         Digest::of(&canonical::encode(&canonical::value_of(self))).short().into()
     }
 
-    /// Whether the pointer only repeats the offers, according to the digest among the fields of `rollouts`.
-    pub(crate) fn is_projection(&self, rollouts: &Map<String, Value>) -> bool {
-        rollouts.get(DIGEST) == Some(&self.digest())
-    }
-
-    /// Applies to `policy` what a seed with 0.1.0 has written. Fails if the stages of the rollout are not valid.
-    pub(crate) fn apply_to(self, policy: &mut ChannelPolicy) -> Result<(), PolicyError> {
-        let before = Self::projection(policy);
+    /// Applies to `policy` what a seed with 0.1.0 has written.
+    ///
+    /// # Errors
+    ///
+    /// If the stages of the rollout are not valid.
+    pub fn apply_to(self, policy: &mut ChannelPolicy) -> Result<(), PolicyError> {
+        let before = Self::for_nodes(policy);
         let since = self.since.unwrap_or(EPOCH);
         // A pause without a time did not stop the clock.
         let paused_at = self.paused_at.unwrap_or(since.max(self.rollout.start));
@@ -263,16 +271,76 @@ fn projected_plan(plan: &RolloutSchedule) -> RolloutSchedule {
     RolloutSchedule(if stages.is_empty() { vec![(StageTarget::Percent(0), StageTime::After(0))] } else { stages })
 }
 
-/// Adds the selectors with `and` or `except`, which 0.2.0 wrote into `rollouts`, to the `settings` of a channel.
-pub(crate) fn merge_selectors(settings: &mut ChannelPolicy, rollouts: &ChannelPolicy) {
-    settings.assigned_to.extend(rollouts.assigned_to.iter().cloned());
-    // Otherwise a seed with 0.1.0 has replaced the plan.
-    if rollouts.plan.as_ref().map(projected_plan) == settings.plan {
-        settings.plan.clone_from(&rollouts.plan);
+/// The index of the stage of `offer` in which the machine with `status` installs; `None` if there is none. A machine
+/// with 0.1.0 sees only the newest offer, and others when they are open to all. One that `has_tried` the offer keeps
+/// its stage, so that its result counts.
+pub fn stage_of(
+    policy: &ChannelPolicy,
+    offer: &Offer,
+    percentile: u16,
+    status: &NodeStatus,
+    has_tried: bool,
+) -> Option<usize> {
+    if status.platform.is_some() {
+        return offer.stage_of(percentile, &status.labels);
     }
+    let is_projected = has_tried || policy.newest_version() == Some(&offer.version);
+    offer.stages.iter().position(|stage| match &stage.to {
+        StageTarget::Percent(100) => true,
+        StageTarget::Percent(_) => is_projected && stage.to.includes(percentile, &Labels::new()),
+        StageTarget::Labelled(selector) => is_projected && selects(selector, status),
+    })
 }
 
-/// Adds the digest of an absent pointer to `rollouts`. Without it, 0.2.0 would obey that pointer, and ignore a pause.
-pub(crate) fn mark_without_pointer(rollouts: &mut Map<String, Value>) {
-    rollouts.insert(DIGEST.to_owned(), ReleasePointer::default().digest());
+/// Whether `selector` selects the machine with `status`. A machine with 0.1.0 matches no `and` and no `except`.
+pub fn selects(selector: &MachineSelector, status: &NodeStatus) -> bool {
+    (status.platform.is_some() || !selector.is_compound()) && selector.includes(&status.labels)
+}
+
+/// The JSON of a channel file, without its schema.
+pub(crate) fn write_policy(policy: &ChannelPolicy) -> Value {
+    let pointer = ReleasePointer::for_nodes(policy);
+    let (compound, simple) = policy.assigned_to.iter().cloned().partition(MachineSelector::is_compound);
+    let mut own = ChannelPolicy { assigned_to: compound, ..policy.clone() };
+    if !pointer.paused
+        && let Some(previous) = pointer.previous.as_ref()
+    {
+        // 0.1.0 gives `previous` to machines on a recalled version. Without that, frequent releases would starve them.
+        let known = policy.past.keys().chain(policy.offers.iter().map(|offer| &offer.version));
+        own.recalled.extend(known.filter(|old| *old < previous && !policy.yanked.contains(old)).cloned());
+    }
+    let plan = policy.plan.as_ref().map(projected_plan);
+    own.plan.take_if(|own| plan.as_ref() == Some(own));
+    let Value::Object(mut rest) = canonical::value_of(&own) else { return Value::Null };
+    let mut nested: Map<String, Value> = NESTED_FIELDS.iter().filter_map(|name| rest.remove_entry(*name)).collect();
+    nested.insert(DIGEST.to_owned(), pointer.digest());
+    rest.insert(NESTED.to_owned(), nested.into());
+    rest.extend(plan.map(|plan| ("plan".to_owned(), canonical::value_of(&plan))));
+    rest.extend((!is_default(&simple)).then(|| ("assigned_to".to_owned(), canonical::value_of(&simple))));
+    canonical::value_of(&LegacyFile { pointer, rest })
+}
+
+/// Reads the JSON of a channel file, without its schema.
+pub(crate) fn read_policy(file: Value) -> Result<ChannelPolicy, PolicyError> {
+    let malformed = |error: serde_json::Error| PolicyError::Malformed(error.to_string());
+    let LegacyFile { pointer, mut rest } = serde_json::from_value(file).map_err(malformed)?;
+    let nested = rest.remove(NESTED).unwrap_or_else(|| Map::new().into());
+    let top: ChannelPolicy = serde_json::from_value(rest.into()).map_err(malformed)?;
+    let mut own: ChannelPolicy = serde_json::from_value(nested).map_err(malformed)?;
+    let is_unchanged = own.unknown.remove(DIGEST) == Some(pointer.digest());
+    let mut policy = ChannelPolicy {
+        offers: own.offers,
+        past: own.past,
+        pause: own.pause,
+        advance: own.advance,
+        has_reports: own.has_reports,
+        plan: own.plan.filter(|plan| Some(projected_plan(plan)) == top.plan).or(top.plan),
+        assigned_to: top.assigned_to.into_iter().chain(own.assigned_to).collect(),
+        recalled: &top.recalled & &top.yanked,
+        ..top
+    };
+    if !is_unchanged {
+        pointer.apply_to(&mut policy)?;
+    }
+    Ok(policy)
 }

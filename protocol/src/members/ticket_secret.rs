@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{TicketClaims, TicketRule};
 use crate::digest::Digest;
 use crate::key::SigningKey;
+use crate::legacy;
 use crate::peer::PeerId;
 
 /// The part of a ticket with which its holder enrols.
@@ -32,12 +33,6 @@ impl std::fmt::Debug for TicketSalt {
     }
 }
 
-/// Selects the text from which a secret is derived. A change would void tickets that are handed out.
-fn has_only_basic_claims(claims: &TicketClaims) -> bool {
-    let TicketClaims { ticket, number, products, until, member_for_s, once, .. } = claims.clone();
-    *claims == TicketClaims { products, until, member_for_s, once, ..TicketClaims::new(ticket, number) }
-}
-
 /// The secret of the ticket with `claims`, which are written as `text`.
 fn secret(
     claims: &TicketClaims,
@@ -46,7 +41,7 @@ fn secret(
     repository: &Digest,
     key: &SigningKey,
 ) -> [u8; 32] {
-    let kind = if has_only_basic_claims(claims) { "ticket" } else { "limited ticket" };
+    let kind = if legacy::knows_all_limits(claims) { "ticket" } else { "limited ticket" };
     let mut bytes = key.sign(format!("updraft {kind} {repository} {text}").as_bytes());
     bytes.extend(salt.iter().flat_map(|salt| salt.0));
     *Digest::of(&bytes).as_bytes()

@@ -2,7 +2,7 @@ use proptest::prelude::*;
 use serde_json::json;
 
 use super::*;
-use crate::node_status::parse_label;
+use crate::node_status::{NodeStatus, parse_label};
 
 const DAY_S: i64 = 86_400;
 const PLAN: &str = "ring=lab@now,10@+1d,100@+3d";
@@ -93,7 +93,8 @@ fn the_rollback_target_is_the_newest_release_that_worked() {
 fn a_policy_has_the_published_form() {
     let mut policy = policy([good(1), offer(2, PLAN, 1)]);
     policy.past.insert(v(0), PastOffer::Good);
-    let file = file_of(&policy);
+    let mut file = file_of(&policy);
+    assert!(file["rollouts"]["projection"].take().is_string());
     let start = "2027-01-15T08:00:00Z";
     let stages = json!([{"to": "ring=lab"}, {"to": "10", "delay_s": 86_400}, {"to": "100", "delay_s": 172_800}]);
     let offers = json!([
@@ -101,38 +102,42 @@ fn a_policy_has_the_published_form() {
         {"version": "1.2.0", "since": start, "stages": stages, "open": 1, "opened_at": start},
     ]);
     let expected = json!({
-        "schema": 1, "yanked": [],
-        // 0.2.0 needs exactly this digest.
-        "rollouts": {"offers": offers, "past": {"1.0.0": "good"}, "has_reports": true, "projection": "0be3538a"},
+        "schema": 1, "version": "1.2.0", "since": start, "paused": false, "yanked": [],
+        "rollout": {"start": start, "stages": [{"percent": 0, "at": start}], "labels": [{"key": "ring", "value": "lab", "at": start}]},
+        // Machines with 0.1.0 that still run 1.0.0 get 1.1.0 while they wait.
+        "previous": "1.1.0", "recalled": ["1.0.0"],
+        "rollouts": {"offers": offers, "past": {"1.0.0": "good"}, "has_reports": true, "projection": null},
     });
     assert_eq!(file, expected);
     assert_eq!(ChannelPolicy::parse(&policy.encode()), Ok(policy));
 }
 
-/// A policy, and its file as 0.2.0 wrote it.
-fn file_of_0_2_0() -> (ChannelPolicy, Value) {
-    let compound = "ring=lab except site=paris";
-    let plan = format!("{compound}@now,100@+1d");
-    let assigned_to = [compound, "site=berlin"].iter().map(|text| text.parse().expect("a selector")).collect();
-    let offers = [good(0), Offer::to_all(v(1), at(0)), halted(2), offer(3, PLAN, 2), offer(4, PLAN, 1)];
-    let file = json!({
-        "schema": 1, "version": "1.4.0", "previous": "1.1.0", "since": at(0), "paused": false,
-        "yanked": [], "recalled": ["1.0.0"], "plan": "100@+1d", "assigned_to": ["site=berlin"],
-        "rollout": {
-            "start": at(0),
-            "stages": [{"percent": 0, "at": at(0)}],
-            "labels": [{"key": "ring", "value": "lab", "at": at(0)}],
-        },
-        "rollouts": {"offers": offers, "has_reports": true, "plan": plan, "assigned_to": [compound], "projection": "2687698d"},
-    });
-    (ChannelPolicy { plan: plan.parse().ok(), assigned_to, ..policy(offers) }, file)
+#[test]
+fn machines_with_0_1_0_are_not_offered_a_halted_release() {
+    let file = file_of(&policy([good(1), halted(2)]));
+    assert_eq!(
+        (&file["version"], &file["previous"], &file["is_halted"]),
+        (&json!("1.2.0"), &json!("1.1.0"), &json!(true))
+    );
+    assert_eq!((&file["rollout"]["stages"][0]["percent"], &file["rollout"]["labels"]), (&json!(0), &Value::Null));
 }
 
 #[test]
-fn a_file_of_0_2_0_keeps_its_meaning_when_it_is_signed_again() {
-    let (policy, file) = file_of_0_2_0();
+fn machines_with_0_1_0_match_no_compound_selector() {
+    let compound = "ring=lab except site=paris";
+    let stages = format!("{compound}@now,100@+1d");
+    let assigned_to = [compound, "site=berlin"].iter().map(|text| text.parse().expect("a selector")).collect();
+    let policy = ChannelPolicy { plan: stages.parse().ok(), assigned_to, ..policy([offer(1, &stages, 1)]) };
+    let file = file_of(&policy);
+    assert_eq!((&file["assigned_to"], &file["plan"]), (&json!(["site=berlin"]), &json!("100@+1d")));
+    assert!(file["rollout"]["labels"].is_null());
     assert_eq!(parse(&file).as_ref(), Ok(&policy));
-    assert_eq!(ChannelPolicy::parse(&policy.encode()), Ok(policy));
+    let old = NodeStatus { labels: ring("lab"), ..NodeStatus::default() };
+    let new = NodeStatus { platform: Some(crate::names::Platform::any()), ..old.clone() };
+    assert_eq!(
+        [old, new].map(|status| crate::legacy::stage_of(&policy, &policy.offers[0], 0, &status, false)),
+        [Some(1), Some(0)]
+    );
 }
 
 /// A file as 0.1.0 wrote it, a day into a rollout.
@@ -154,7 +159,7 @@ fn a_file_of_0_1_0_is_two_offers_that_advance_by_the_clock() {
     let expected =
         ChannelPolicy { plan: PLAN.parse().ok(), has_reports: false, ..policy([previous, offer(2, PLAN, 0)]) };
     assert_eq!(parse(&file).as_ref(), Ok(&expected));
-    assert_eq!(ChannelPolicy::parse(&expected.encode()), Ok(expected));
+    assert_eq!(file_of(&expected)["rollout"], file["rollout"]);
 
     for (field, value) in [("paused", json!(true)), ("is_halted", json!(true)), ("paused_at", json!(at(2 * DAY_S)))] {
         file[field] = value;
@@ -166,7 +171,8 @@ fn a_file_of_0_1_0_is_two_offers_that_advance_by_the_clock() {
 
 #[test]
 fn a_change_by_a_seed_with_0_1_0_holds() {
-    let (before, mut file) = file_of_0_2_0();
+    let before = policy([good(0), Offer::to_all(v(1), at(0)), halted(2), offer(3, PLAN, 2), offer(4, PLAN, 1)]);
+    let mut file = file_of(&before);
     file["paused"] = json!(true);
     file["paused_at"] = json!(at(5));
     let pause = Some(ChannelPause { since: at(5), reason: None });
@@ -285,11 +291,28 @@ proptest! {
     #[test]
     fn a_policy_round_trips_and_catching_up_opens_nothing(policy in any_policy(), earlier in 0..3 * DAY_S, later in 0..3 * DAY_S) {
         prop_assert_eq!(ChannelPolicy::parse(&policy.encode()), Ok(policy.clone()));
-        let mut caught_up = policy.clone();
-        let now = at(earlier + later);
+let mut caught_up = policy.clone();
+let now = at(earlier + later);
         caught_up.catch_up(at(earlier));
         for (before, after) in policy.offers.iter().zip(&caught_up.offers) {
             prop_assert_eq!(policy.open_stages(before, now), caught_up.open_stages(after, now));
+        }
+    }
+
+    /// Without the list, the file means what it means to 0.1.0.
+    #[test]
+    fn the_projection_offers_no_machine_more_than_the_list(policy in any_policy(), percentile in 0..PERCENTILE_STEPS, label in "lab|shop", now in 0..4 * DAY_S) {
+        // Nobody has the file before its pause began.
+        let now = if policy.pause.is_some() { now.max(DAY_S) } else { now };
+        let mut file = file_of(&policy);
+        file["rollouts"] = json!({});
+        let projection = parse(&file).expect("a policy");
+        let reaches = |policy: &ChannelPolicy, version: &Version| policy.offer(version).is_some_and(|offer| {
+            policy.is_active(offer) && policy.opening(offer, percentile, &ring(&label), at(now)) == RolloutOpening::Now
+        });
+        prop_assert!(policy.pause.is_none() || projection.pause.is_some() || projection.offers.iter().any(|offer| offer.halt_reason.is_some()));
+        for offer in &projection.offers {
+            prop_assert!(!reaches(&projection, &offer.version) || reaches(&policy, &offer.version));
         }
     }
 }

@@ -11,7 +11,6 @@ use crate::limits::{
     MAX_HEAD_BYTES, MAX_LABELS, MAX_OUTCOME_TEXT_BYTES, MAX_PEER_ADDRESSES, MAX_PIECES, MAX_REPORTED_PRODUCTS,
     MAX_REVOCATIONS, MAX_SESSION_ARTIFACTS,
 };
-use crate::members::MachineOverrides;
 use crate::node_status::{ClosedGate, NodeStatus};
 use crate::rollout::MAX_OFFERS;
 
@@ -210,7 +209,10 @@ impl ControlMessage {
                 check_text(text, MAX_OUTCOME_TEXT_BYTES)
             }
             Self::Status(status) => check_status(status),
-            Self::Overrides(overrides) => check_overrides(overrides),
+            Self::Overrides(overrides) => {
+                require(overrides.labels.len() <= MAX_LABELS, "too many labels")?;
+                overrides.hold.iter().try_for_each(|reason| check_text(reason, MAX_OUTCOME_TEXT_BYTES))
+            }
             Self::Evidence { sha256 } => require(sha256.len() <= MAX_EVIDENCE, "too much evidence in one message"),
             Self::Revoked(signed) => require(signed.len() <= MAX_REVOCATIONS, "too many revocations in one message"),
             Self::Peers(peers) => {
@@ -240,14 +242,7 @@ fn check_addresses(addresses: &[String]) -> Result<(), TransferError> {
     addresses.iter().try_for_each(|address| check_text(address, MAX_ADDRESS_BYTES))
 }
 
-fn check_overrides(overrides: &MachineOverrides) -> Result<(), TransferError> {
-    require(overrides.replaces.len() <= MachineOverrides::MAX_REPLACED, "too many revisions")?;
-    require(overrides.labels.len() <= MAX_LABELS, "too many labels")?;
-    overrides.hold.iter().try_for_each(|reason| check_text(reason, MAX_OUTCOME_TEXT_BYTES))
-}
-
 fn check_status(status: &NodeStatus) -> Result<(), TransferError> {
-    status.overrides.as_deref().map_or(Ok(()), check_overrides)?;
     require(status.labels.len() <= MAX_LABELS, "too many labels")?;
     require(status.products.len() <= MAX_REPORTED_PRODUCTS, "too many products")?;
     require(status.closed.len() <= MAX_CLOSED_GATES, "too many closed gates")?;

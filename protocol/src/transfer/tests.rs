@@ -86,7 +86,6 @@ fn control() -> impl Strategy<Value = ControlMessage> {
                     channel: "beta".parse().expect("a name"),
                     gate: "min_from".to_owned(),
                     reason,
-                    is_removal: Some(false),
                     opens_at: (opens_at > 0).then(|| UtcTime::from_unix(opens_at)),
                 };
                 let last = attempt(&closed.reason);
@@ -103,7 +102,6 @@ fn control() -> impl Strategy<Value = ControlMessage> {
                 ControlMessage::Status(Box::new(NodeStatus {
                     platform: (opens_at > 1).then(Platform::any),
                     revision: 0,
-                    overrides: None,
                     name: labels.keys().next().map(|key| label(key)),
                     labels: labels.iter().map(|(key, value)| (label(key), label(value))).collect(),
                     products: [((closed.product.clone(), closed.channel.clone()), record)].into(),
@@ -197,7 +195,6 @@ fn closed(product: &str) -> ClosedGate {
         channel: Channel::stable(),
         gate: "hold".to_owned(),
         reason: String::new(),
-        is_removal: Some(false),
         opens_at: None,
     }
 }
@@ -278,7 +275,6 @@ fn the_longest_status_fits_a_frame() {
         channel: name(0).parse().expect("a name"),
         gate: "x".repeat(32),
         reason: text.clone(),
-        is_removal: Some(false),
         opens_at: Some(UtcTime::from_unix(0)),
         ..closed(&name(number))
     };
@@ -289,7 +285,6 @@ fn the_longest_status_fits_a_frame() {
     let status = NodeStatus {
         platform: Some(Platform::any()),
         revision: 0,
-        overrides: None,
         name: Some(quotes(0)),
         labels: (0..MAX_LABELS).map(|number| (quotes(number), quotes(0))).collect(),
         agent: Some(quotes(0)),

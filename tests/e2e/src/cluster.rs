@@ -11,9 +11,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 use updraft_api::fleet::FleetView;
 use updraft_api::members::TicketRequest;
-use updraft_api::messages::{ErrorBody, PublishRequest};
-use updraft_api::operations::ApiRequest;
-use updraft_api::requests::StatusRequest;
+use updraft_api::messages::{ApiRequest, ErrorBody, PublishRequest};
 use updraft_api::results::{PublishView, TicketView};
 use updraft_api::views::{InstallState, StatusView};
 use updraft_config::{NodeConfig, NodeRole, SubscriptionConfig};
@@ -52,12 +50,13 @@ pub fn subscription(directory: Option<PathBuf>) -> SubscriptionConfig {
 
 /// The configuration of a test node: everything is on loopback, and nothing reaches farther.
 pub fn config(data_dir: &Path, role: NodeRole, ticket: Option<String>) -> NodeConfig {
-    let mut config = NodeConfig::new(data_dir, role).expect("defaults are valid");
-    config.startup.ticket = ticket;
-    config.startup.listen = vec!["/ip4/127.0.0.1/tcp/0".to_owned()];
-    config.startup.http = (role == NodeRole::Seed).then(|| SocketAddr::from(([127, 0, 0, 1], 0)));
-    config.startup.platform = Platform::any();
-    config
+    NodeConfig {
+        ticket,
+        listen: vec!["/ip4/127.0.0.1/tcp/0".to_owned()],
+        http: (role == NodeRole::Seed).then(|| SocketAddr::from(([127, 0, 0, 1], 0))),
+        platform: Platform::any(),
+        ..NodeConfig::new(data_dir, role).expect("defaults are valid")
+    }
 }
 
 /// Sends a request to a node as the command line would, without the socket.
@@ -76,7 +75,7 @@ pub async fn call<R: DeserializeOwned>(node: &RunningNode, request: ApiRequest) 
 /// # Panics
 /// If the node gives none.
 pub async fn status(node: &RunningNode) -> StatusView {
-    call(node, ApiRequest::Status(StatusRequest { explain: true })).await.expect("a status")
+    call(node, ApiRequest::Status { explain: true }).await.expect("a status")
 }
 
 /// Waits until `holds`, and panics with the node's status where it takes too long.
@@ -210,7 +209,7 @@ impl Cluster {
         let data_dir = self.scratch.path().join(format!("peer-{}", self.peers.len()));
         let install_dir = data_dir.join("app");
         let mut config = config(&data_dir, NodeRole::Peer, Some(self.ticket.clone()));
-        config.startup.subscriptions = vec![subscription(Some(install_dir.clone()))];
+        config.subscriptions = vec![subscription(Some(install_dir.clone()))];
         let node = start(config).await.expect("the peer starts");
         self.peers.push(TestNode { node, data_dir, install_dir });
     }
@@ -226,7 +225,7 @@ impl Cluster {
         for number in first..first + count {
             let data_dir = self.scratch.path().join(format!("peer-{number}"));
             let mut config = config(&data_dir, NodeRole::Peer, Some(self.ticket.clone()));
-            config.startup.subscriptions = vec![subscription(None)];
+            config.subscriptions = vec![subscription(None)];
             change(&mut config);
             starting.push((tokio::spawn(start(config)), data_dir));
         }
@@ -256,10 +255,10 @@ impl Cluster {
     /// # Panics
     /// If `version` is invalid.
     pub async fn publish_with(&self, path: &Path, version: &str, patches: bool) -> Result<PublishView, ErrorBody> {
-        let request = ApiRequest::Publish(PublishRequest {
+        let request = ApiRequest::Publish(Box::new(PublishRequest {
             no_patches: !patches,
             ..PublishRequest::new(path.to_owned(), product(), version.parse().expect("a version"), 3)
-        });
+        }));
         call(self.seed(), request).await
     }
 

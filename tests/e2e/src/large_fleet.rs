@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use serde_json::Value;
 use updraft_api::channels::ChannelRequest;
-use updraft_api::operations::ApiRequest;
+use updraft_api::messages::ApiRequest;
 use updraft_api::traffic::{LifetimeView, ReleaseTraffic, TrafficTotals};
 use updraft_daemon::runtime::startup::open::NodeStorage;
 use updraft_engine::io::NodeRecord;
@@ -18,7 +18,6 @@ use updraft_protocol::outcome::{InstallOutcome, InstallReport};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
 use updraft_simulation::repository::members::claims;
-use updraft_store::state::keys::TRAFFIC;
 
 use crate::cluster::{Cluster, call, product, until_free};
 use crate::now;
@@ -53,14 +52,14 @@ pub async fn start(machines: u32) -> (Cluster, PathBuf) {
     let channel = Channel::stable();
     let change = ChannelChange::Set(settings);
     let change = ChannelRequest { product, channel, change, dry_run: false };
-    call::<Value>(cluster.seed(), ApiRequest::ChangeChannel(change)).await.expect("the channel changes");
+    call::<Value>(cluster.seed(), ApiRequest::ChangeChannel(Box::new(change))).await.expect("the channel changes");
 
     let data_dir = cluster.seed.as_ref().expect("the seed runs").data_dir.clone();
     cluster.stop_seed().await;
     let opened = NodeStorage::open(&data_dir, None).expect("the seed has stopped");
     let nodes: Vec<_> = (0..machines).map(|number| node(number, now())).collect();
     opened.state.put_nodes(&nodes, &[]).expect("written");
-    opened.state.put_fact(&TRAFFIC.typed(), &traffic(u64::from(machines))).expect("written");
+    opened.state.put_fact("traffic", &traffic(u64::from(machines))).expect("written");
     drop(opened);
     until_free(&data_dir).await;
     cluster.start_seed_in(data_dir.clone(), |_| {}).await;
@@ -103,7 +102,6 @@ fn node(number: u32, now: UtcTime) -> (PeerId, NodeRecord) {
         channel: followed.1.clone(),
         gate: gate.to_owned(),
         reason: reason.to_owned(),
-        is_removal: Some(false),
         opens_at,
     };
     let version = |text: &str| text.parse().expect("a version");
@@ -126,7 +124,7 @@ fn node(number: u32, now: UtcTime) -> (PeerId, NodeRecord) {
             _ => format!("till-{site}-{number:04}"),
         })),
         labels: [(label("site"), label(site))].into(),
-        agent: Some(label("updraft/0.2.0")),
+        agent: Some(label("updraft/0.1.0")),
         closed: Some(closed).filter(|closed| !closed.gate.is_empty()).into_iter().collect(),
         ..NodeStatus::default()
     };

@@ -4,13 +4,12 @@
 //! |---|---|
 //! | [`cluster`] | real nodes in one process |
 //! | [`process`], [`self_update`] | real processes; Updraft as a product that updates itself |
+//! | [`machine`], [`relay`] | a real systemd; a slow link |
 //! | [`routers`] | machines on networks of their own, behind routers |
 //! | [`crash`] | nodes that are killed at a chosen step |
 //! | [`decoders`] | every decoder of data from outside, for fuzzing |
 //! | [`browser`], [`large_fleet`] | Chromium; a seed that seems to have thousands of machines |
-//! | [`http`] | a small HTTP client |
-//!
-//! Tests that need systemd are scripts in `tests/system`.
+//! | [`http`], [`object_store`] | a small HTTP client; an object store, a real one and one that fails |
 
 pub mod browser;
 pub mod cluster;
@@ -18,6 +17,7 @@ pub mod crash;
 pub mod decoders;
 pub mod http;
 pub mod large_fleet;
+pub mod machine;
 mod namespace;
 pub mod process;
 pub mod routers;

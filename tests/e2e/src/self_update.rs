@@ -8,8 +8,7 @@ use std::time::Instant;
 
 use serde::de::DeserializeOwned;
 use updraft_api::client::ApiClient;
-use updraft_api::operations::ApiRequest;
-use updraft_api::requests::StatusRequest;
+use updraft_api::messages::ApiRequest;
 use updraft_api::views::StatusView;
 
 use crate::process::{DEADLINE, NodeProcess, TestProgram, write};
@@ -75,7 +74,7 @@ pub fn call<R: DeserializeOwned>(data_dir: &Path, request: &ApiRequest) -> Optio
 
 /// The status of a node that may be down just now.
 pub fn status(data_dir: &Path) -> Option<StatusView> {
-    call(data_dir, &ApiRequest::Status(StatusRequest { explain: true }))
+    call(data_dir, &ApiRequest::Status { explain: true })
 }
 
 /// Waits until the node of a data directory is as it should be, whichever process that is.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use updraft_engine::install::{Builds, SubscriptionSpec};
-use updraft_engine::io::{Effect, FixedSettings, LiveSettings, MembershipRecord, Now};
+use updraft_engine::io::{Effect, LiveSettings, MembershipRecord, Now};
 use updraft_engine::metadata::memory::MetadataMemory;
 use updraft_engine::{Engine, EngineConfig, RestoredState};
 use updraft_protocol::digest::Digest;
@@ -72,7 +72,6 @@ pub fn config(me: PeerId, repository: &TestRepository, is_seed: bool) -> EngineC
         web_seeds: Vec::new(),
         installs_assigned: false,
         http: None,
-        fixed: FixedSettings::default(),
         settings: LiveSettings::default(),
     }
 }

@@ -10,9 +10,7 @@ use updraft_test_support::DEADLINE;
 use super::*;
 use crate::MAX_QUEUED_EVENTS;
 use crate::client::{ApiClient, ClientError};
-use crate::messages::{EventView, ProgressPhase, RequestProgress, ResponseLine};
-use crate::operations::{ApiRequest, ApiResponse};
-use crate::requests::{EventsRequest, InstallRequest, PeersRequest};
+use crate::messages::{ApiRequest, ApiResponse, EventView, ProgressPhase, RequestProgress, ResponseLine};
 use crate::results::InstallView;
 use crate::views::{PeersView, Schema};
 
@@ -47,7 +45,7 @@ fn event(seq: u64, text: &str) -> EventView {
 }
 
 fn events() -> ApiRequest {
-    ApiRequest::Events(EventsRequest { follow: true, since: None })
+    ApiRequest::Events { follow: true, since: None }
 }
 
 #[tokio::test]
@@ -60,7 +58,7 @@ async fn progress_then_a_result_make_the_round_trip() {
         from: None,
         to: "1.0.0".to_owned(),
     };
-    let request = ApiRequest::Install(InstallRequest { product: view.product.clone(), version: None, now: true });
+    let request = ApiRequest::Install { product: view.product.clone(), version: None, now: true };
     let data_dir = node.dir.path().to_owned();
     let asked = request.clone();
     let client = spawn_blocking(move || {
@@ -73,7 +71,7 @@ async fn progress_then_a_result_make_the_round_trip() {
     assert_eq!(call.request, request);
     let progress = RequestProgress::local(ProgressPhase::Staging, 1, Some(2));
     call.reply.progress(progress.clone());
-    call.reply.finish(Ok(ApiResponse::Install(Box::new(view.clone()))));
+    call.reply.finish(Ok(ApiResponse::Install(view.clone())));
     let (first, second) = client.await.expect("no panic").expect("answers");
     assert_eq!(first, ResponseLine::Progress(progress));
     assert_eq!(second, ResponseLine::Result(serde_json::to_value(view).expect("plain data")));
@@ -103,9 +101,8 @@ async fn files_of_the_repository_come_as_they_are() {
 async fn an_error_keeps_its_code_message_and_hint() {
     let mut node = node();
     let data_dir = node.dir.path().to_owned();
-    let client = spawn_blocking(move || {
-        ApiClient::connect(&data_dir)?.send(&ApiRequest::Peers(PeersRequest {}))?.finish::<IgnoredAny>()
-    });
+    let client =
+        spawn_blocking(move || ApiClient::connect(&data_dir)?.send(&ApiRequest::Peers {})?.finish::<IgnoredAny>());
     let body = ErrorBody::new(ErrorCode::BlockedByPolicy, "paused").with_hint("ask the publisher");
     node.calls.recv().await.expect("a call").reply.finish(Err(body.clone()));
     let error = client.await.expect("no panic").expect_err("refused");
@@ -135,13 +132,9 @@ async fn a_script_gets_one_object_and_a_status() {
     let mut node = node();
     let answer = exchange(&node, GET_PEERS);
     let call = node.calls.recv().await.expect("a call");
-    assert_eq!(call.request, ApiRequest::Peers(PeersRequest {}));
+    assert_eq!(call.request, ApiRequest::Peers {});
     call.reply.progress(RequestProgress::local(ProgressPhase::Waiting, 0, None));
-    call.reply.finish(Ok(ApiResponse::Peers(Box::new(PeersView {
-        schema: Schema,
-        peers: Vec::new(),
-        banned: Vec::new(),
-    }))));
+    call.reply.finish(Ok(ApiResponse::Peers(PeersView { schema: Schema, peers: Vec::new(), banned: Vec::new() })));
     let answer = answer.await.expect("no panic");
     assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
     assert!(answer.ends_with("\r\n\r\n{\"schema\":1,\"peers\":[],\"banned\":[]}\n"), "{answer}");
@@ -223,7 +216,7 @@ async fn a_slow_event_reader_loses_the_oldest_and_learns_how_many() {
         call.reply.event(event(seq, &text));
         tokio::task::yield_now().await;
     }
-    call.reply.finish(Ok(ApiResponse::Events(Box::default())));
+    call.reply.finish(Ok(ApiResponse::Done {}));
     let (received, dropped, last) = spawn_blocking(move || {
         let mut received = 0;
         let mut dropped = 0;
@@ -260,7 +253,7 @@ async fn a_new_client_evicts_the_one_that_received_nothing_for_longest() {
         kept.push((conversation.await.expect("no panic").expect("sent"), call));
     }
     let (newest, call) = kept.pop().expect("there are some");
-    call.reply.finish(Ok(ApiResponse::Events(Box::default())));
+    call.reply.finish(Ok(ApiResponse::Done {}));
     spawn_blocking(move || newest.finish::<IgnoredAny>()).await.expect("no panic").expect("it is served");
     let (oldest, _call) = kept.remove(0);
     let error =

@@ -7,9 +7,8 @@ use schemars::{JsonSchema, SchemaGenerator, json_schema};
 use serde_json::{Map, Value, json};
 use updraft_test_support::schemas;
 
-use crate::messages::{ErrorBody, ResponseLine};
-use crate::operations::{ROUTES, Route, describe};
-use crate::routes::NDJSON;
+use crate::messages::{ApiRequest, ApiResponse, ErrorBody, ResponseLine};
+use crate::routes::{NDJSON, ROUTES};
 use crate::views::Schema;
 
 const COMPONENTS: &str = "/components/schemas";
@@ -22,6 +21,21 @@ impl JsonSchema for Schema {
     fn json_schema(_: &mut SchemaGenerator) -> schemars::Schema {
         json_schema!({"description": "The version of the response's format.", "type": "integer", "const": Self})
     }
+}
+
+fn variants<T: JsonSchema>(generator: &mut SchemaGenerator, keyword: &str) -> Vec<Value> {
+    T::json_schema(generator).get(keyword).and_then(Value::as_array).expect("an enum").clone()
+}
+
+/// Splits the comment of a request into its description and the variant of its response.
+fn split_comment(name: &str, request: &Value) -> (String, String) {
+    let comment = request["description"].as_str().unwrap_or_default().replace('\n', " ");
+    let parts = comment.split_once("`ApiResponse::").and_then(|(before, rest)| Some((before, rest.split_once('`')?)));
+    let (before, (variant, after)) =
+        parts.unwrap_or_else(|| panic!("end the comment of the request {name} with: Returns `ApiResponse::VARIANT`."));
+    let before =
+        before.strip_suffix(" Returns ").unwrap_or_else(|| panic!("{name}: write \"Returns\" before the variant"));
+    (format!("{before}{}", after.trim_start_matches('.')), variant.to_owned())
 }
 
 /// The fields of a `GET` request as parameters of its query.
@@ -46,23 +60,30 @@ fn document() -> Value {
         settings.untagged_enum_variant_titles = true;
     });
     let generator = &mut settings.into_generator();
+    let requests = variants::<ApiRequest>(generator, "oneOf");
+    let responses = variants::<ApiResponse>(generator, "anyOf");
     let line = generator.subschema_for::<ResponseLine<Value>>();
     let error = generator.subschema_for::<ErrorBody>();
     let mut paths = Map::new();
-    for (&Route { method, name }, (description, [request, response])) in ROUTES.iter().zip(describe(generator)) {
+    for (method, name) in ROUTES {
+        let request = requests.iter().find(|request| request["required"][0] == name).expect("each route is a request");
+        let (description, variant) = split_comment(name, request);
+        let response = responses.iter().find(|response| response["title"] == variant);
+        let mut response = response.unwrap_or_else(|| panic!("{name}: there is no ApiResponse::{variant}")).clone();
+        response.as_object_mut().expect("a schema").remove("title");
         let mut content = json!({NDJSON: {"schema": line}});
         if name != "events" {
             content["application/json"] = json!({"schema": response});
         }
         let mut operation = json!({
             "operationId": name,
-            "description": description.trim(),
+            "description": description,
             "responses": {
                 "200": {"description": "The result, or a stream of lines that ends with it.", "content": content},
                 "default": {"$ref": "#/components/responses/Error"},
             },
         });
-        let fields = request.as_value();
+        let fields = &request["properties"][name];
         if method == "GET" {
             operation["parameters"] = parameters(fields, generator).into();
         } else {

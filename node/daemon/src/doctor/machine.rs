@@ -4,11 +4,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use updraft_api::views::{GateVerdict, GateView, Reachability};
+use updraft_engine::io::StartMethod;
 use updraft_installer::{InstallDir, is_system_command};
 use updraft_platform::{access, file, firewall, service};
 use updraft_protocol::names::Channel;
 
-use super::{FindingLevel, FindingList, NodeFacts, NodeLiveness};
+use super::{FindingList, NodeFacts, NodeLiveness, Severity};
+use crate::notifier;
 
 /// Free disk space, in bytes, below which the doctor warns. Below `FULL_DISK_BYTES`, nothing can be published.
 const LOW_DISK_BYTES: u64 = 1 << 30;
@@ -40,10 +42,10 @@ pub(super) fn check_limits(facts: &NodeFacts<'_>, found: &mut FindingList) {
 
 /// Checks that each subscription's service units exist.
 pub(super) fn check_units(facts: &NodeFacts<'_>, found: &mut FindingList) {
-    let subscriptions =
-        facts.configuration().map(|effective| effective.config.startup.subscriptions).unwrap_or_default();
+    let subscriptions = facts.configuration().map(|effective| effective.config.subscriptions).unwrap_or_default();
     for settings in subscriptions.iter().map(|subscription| &subscription.settings) {
-        for unit in settings.units() {
+        let started = if let Some(StartMethod::Units(units)) = settings.starter() { units.as_slice() } else { &[] };
+        for unit in started.iter().chain(settings.steps.iter().flat_map(|steps| &steps.unit)) {
             match service::check_unit(unit) {
                 Ok(()) => found.ok(format!("{unit} is there")),
                 Err(reason) => found.problem(
@@ -58,9 +60,8 @@ pub(super) fn check_units(facts: &NodeFacts<'_>, found: &mut FindingList) {
 /// Warns of commands that a release provides, and that run as the node's user.
 pub(super) fn check_commands(facts: &NodeFacts<'_>, found: &mut FindingList) {
     let Ok(config) = facts.configuration().map(|effective| effective.config) else { return };
-    let example =
-        "product".parse().ok().and_then(|name| config.startup.assigned_subscription(&name, &Channel::stable()).ok());
-    let named = config.startup.subscriptions.iter().map(|own| (own.product.to_string(), own));
+    let example = "product".parse().ok().and_then(|name| config.assigned_subscription(&name, &Channel::stable()).ok());
+    let named = config.subscriptions.iter().map(|own| (own.product.to_string(), own));
     for (name, subscription) in named.chain(example.iter().map(|example| ("[assigned]".to_owned(), example))) {
         let Some(root) = &subscription.directory else { continue };
         // An interpreter may be given a file of the release.
@@ -89,7 +90,7 @@ pub(super) fn check_install_dirs(facts: &NodeFacts<'_>, found: &mut FindingList)
     let directories: Vec<PathBuf> = match &facts.liveness {
         NodeLiveness::Running(status) => status.subscriptions.iter().filter_map(|row| row.directory.clone()).collect(),
         NodeLiveness::Stopped | NodeLiveness::Unreachable(_) => {
-            let subscriptions = facts.configuration().map(|effective| effective.config.startup.subscriptions);
+            let subscriptions = facts.configuration().map(|effective| effective.config.subscriptions);
             subscriptions.unwrap_or_default().into_iter().filter_map(|subscription| subscription.directory).collect()
         }
     };
@@ -113,9 +114,9 @@ pub(super) fn check_updates(facts: &NodeFacts<'_>, found: &mut FindingList) {
     for row in facts.status().into_iter().flat_map(|status| &status.subscriptions) {
         let is_blocker = |gate: &&GateView| gate.gate == "machine" && gate.verdict != GateVerdict::Open;
         let (level, reason) = match &row.gates {
-            Some(gates) => (FindingLevel::Problem, gates.iter().find(is_blocker).map(|gate| &gate.reason)),
+            Some(gates) => (Severity::Problem, gates.iter().find(is_blocker).map(|gate| &gate.reason)),
             // The node does not even follow the product.
-            None => (FindingLevel::Warning, row.reason.as_ref()),
+            None => (Severity::Warning, row.reason.as_ref()),
         };
         if let Some(reason) = reason {
             found.add(level, format!("{} cannot be installed: {reason}", row.product), "");
@@ -168,17 +169,18 @@ pub(super) fn disk(facts: &NodeFacts<'_>, found: &mut FindingList) {
     }
 }
 
+/// Checks that alarms are delivered.
+pub(super) fn check_alarms(facts: &NodeFacts<'_>, found: &mut FindingList) {
+    let warnings = facts.status().into_iter().flat_map(|status| &status.warnings);
+    for warning in warnings.filter(|warning| warning.starts_with(notifier::ERROR_PREFIX)) {
+        found.warn(warning, "correct [[notify]] in updraft.toml, and restart the node");
+    }
+}
+
 /// Checks that the firewall has the rules that the node's service sets for itself.
 pub(super) fn check_firewall(facts: &NodeFacts<'_>, found: &mut FindingList) {
     let Ok(config) = facts.configuration().map(|effective| effective.config) else { return };
-    match firewall::missing_rules(
-        facts.data_dir,
-        &config.startup.listen,
-        &config.startup.http_servers(),
-        config.startup.mdns,
-    )
-    .as_deref()
-    {
+    match firewall::missing_rules(facts.data_dir, &config.listen, &config.http_servers(), config.mdns).as_deref() {
         None => {}
         Some([]) => found.ok("the firewall has a rule for each port of the node"),
         Some(missing) => found.warn(
@@ -240,11 +242,10 @@ mod tests {
             view: None,
             unreadable: None,
             is_copy: false,
-            reported: Vec::new(),
         };
         let mut found = FindingList::default();
         check_install_dirs(&facts, &mut found);
-        let [DoctorFinding { level: FindingLevel::Problem, text, .. }] = &found.all[..] else { panic!("{found:?}") };
+        let [DoctorFinding { level: Severity::Problem, text, .. }] = &found.all[..] else { panic!("{found:?}") };
         assert!(text.contains("nothing can be installed in") && text.contains("belongs to user 'root'"), "{text}");
     }
 }

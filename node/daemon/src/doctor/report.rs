@@ -5,9 +5,7 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 use updraft_api::client::ApiClient;
-use updraft_api::messages::ResponseLine;
-use updraft_api::operations::ApiRequest;
-use updraft_api::requests::{ChannelsRequest, EventsRequest, HistoryRequest, PeersRequest, StatusRequest};
+use updraft_api::messages::{ApiRequest, ResponseLine};
 use updraft_config::{ConfigError, NodeRole};
 use updraft_http::redact::{REDACTED, redact};
 
@@ -21,7 +19,7 @@ const HISTORY_ENTRIES: u32 = 200;
 pub fn collect(data_dir: &Path, role: NodeRole, doctor: &DoctorView, version: &str) -> Value {
     let call = |request| ApiClient::connect(data_dir)?.send(&request);
     let response = |request| or_error(call(request).and_then(updraft_api::client::ResponseStream::finish));
-    let events = call(ApiRequest::Events(EventsRequest { follow: false, since: None })).map(|mut stream| {
+    let events = call(ApiRequest::Events { follow: false, since: None }).map(|mut stream| {
         let next = || if let Ok(ResponseLine::Event(event)) = stream.receive() { Some(json!(event)) } else { None };
         std::iter::from_fn(next).collect()
     });
@@ -37,10 +35,10 @@ pub fn collect(data_dir: &Path, role: NodeRole, doctor: &DoctorView, version: &s
         "system": format!("{OS}-{ARCH}"),
         "findings": findings,
         "settings": or_error(settings),
-        "status": response(ApiRequest::Status(StatusRequest { explain: true })),
-        "peers": response(ApiRequest::Peers(PeersRequest {})),
-        "channels": response(ApiRequest::Channels(ChannelsRequest { product: None, channel: None })),
-        "history": response(ApiRequest::History(HistoryRequest { product: None, limit: HISTORY_ENTRIES, audit: false })),
+        "status": response(ApiRequest::Status { explain: true }),
+        "peers": response(ApiRequest::Peers {}),
+        "channels": response(ApiRequest::Channels { product: None, channel: None }),
+        "history": response(ApiRequest::History { product: None, limit: HISTORY_ENTRIES, audit: false }),
         "events": or_error(events),
     });
     remove_secrets("", &mut report);

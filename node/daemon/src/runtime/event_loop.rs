@@ -4,7 +4,6 @@
 //! sends a closure (a step) to the event loop, which runs the step between two inputs.
 
 use std::ops::ControlFlow;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use futures::future::BoxFuture;
@@ -42,7 +41,6 @@ pub(super) struct EventLoop {
     steps: mpsc::Sender<LoopStep>,
     /// The actor that every event names which a step of this handle causes.
     pub(super) actor: Arc<Actor>,
-    is_audited: Arc<AtomicBool>,
     pub(super) storage: NodeStorage,
     /// The leader lease; `None` unless this node is a seed that shares a bucket.
     pub(super) lease: Option<Arc<LeaderLease>>,
@@ -58,27 +56,8 @@ pub(super) struct EventLoop {
 
 impl EventLoop {
     pub(super) fn new(steps: mpsc::Sender<LoopStep>, storage: NodeStorage, lease: Option<Arc<LeaderLease>>) -> Self {
-        Self {
-            steps,
-            actor: Arc::default(),
-            is_audited: Arc::default(),
-            storage,
-            lease,
-            signing: Arc::default(),
-            pushing: Arc::default(),
-            fetched: Arc::default(),
-            passphrases: Arc::default(),
-        }
-    }
-
-    /// Returns a handle for one request of `actor`.
-    pub(super) fn for_request(&self, actor: Actor) -> Self {
-        Self { is_audited: Arc::default(), ..self.acting_for(actor) }
-    }
-
-    /// Whether a step of this handle's request has described a change in the audit trail.
-    pub(super) fn has_audited(&self) -> bool {
-        self.is_audited.load(Ordering::Relaxed)
+        let (actor, signing, pushing, fetched, unlock) = Default::default();
+        Self { steps, actor, storage, lease, signing, pushing, fetched, passphrases: unlock }
     }
 
     /// Returns a handle whose steps run on behalf of `actor`.
@@ -97,13 +76,10 @@ impl EventLoop {
     ) -> Result<T, NodeStopping> {
         let (send, result) = boxed_oneshot::<T>();
         let actor = self.actor.clone();
-        let is_audited = self.is_audited.clone();
         let step: LoopStep = Box::new(move |runtime| {
             Box::pin(async move {
                 let idle = std::mem::replace(&mut runtime.actor, actor);
-                let outcome = step(runtime).await;
-                is_audited.fetch_or(std::mem::take(&mut runtime.is_audited), Ordering::Relaxed);
-                send(outcome);
+                send(step(runtime).await);
                 runtime.actor = idle;
             })
         });

@@ -24,7 +24,6 @@ use updraft_engine::failover::{BackupStamp, BucketLease, HeartbeatMonitor, Lease
 use updraft_engine::io::{Input, LeaseStatus, Now};
 use updraft_platform::lock::lock;
 use updraft_platform::tasks::blocking;
-use updraft_protocol::node_status::Label;
 use updraft_publisher::mirror::bucket::{Bucket, BucketError};
 use updraft_publisher::mirror::{self, MirrorFilter, MirrorTarget as _};
 use updraft_store::SignedSet;
@@ -35,7 +34,7 @@ pub(super) use self::backup::remove_key;
 use self::backup::{BackupArchive, BackupKey, LeaderInfo, SeedBackup, versions};
 pub(super) use self::election::open;
 use self::election::{POSITION_KEY, signed_set};
-pub use self::election::{import_key, shares_bucket, stand_by, take_over};
+pub use self::election::{import_key, stand_by, take_over};
 pub use self::error::FailoverError;
 pub(crate) use self::error::OtherLeader;
 use self::publication::BucketUpload;
@@ -74,7 +73,7 @@ struct BackupWriter {
     storage: NodeStorage,
     key: BackupKey,
     data_dir: PathBuf,
-    name: Arc<std::sync::Mutex<String>>,
+    name: String,
     /// The most recent database snapshot, which backups build on; `None` until one is written.
     archive: Arc<std::sync::Mutex<Option<Arc<BackupArchive>>>>,
 }
@@ -87,8 +86,7 @@ impl BackupWriter {
         let making = blocking(move || {
             let Self { storage, key, data_dir, name, archive } = &writer;
             let archive = lock(archive).clone();
-            let name = lock(name).clone();
-            key.encrypt(&SeedBackup::of(storage, data_dir, &name, stamp, &signed, archive.as_deref())?).map(Bytes::from)
+            key.encrypt(&SeedBackup::of(storage, data_dir, name, stamp, &signed, archive.as_deref())?).map(Bytes::from)
         });
         making.await
     }
@@ -142,11 +140,6 @@ pub(super) struct LeaderLease {
 }
 
 impl LeaderLease {
-    /// Changes the name by which standbys know this leader, from its next backup on.
-    pub(super) fn set_name(&self, name: Option<&Label>) {
-        *lock(&self.writer.name) = election::seed_name(name);
-    }
-
     fn new(
         state: LeaseState,
         clock: LeaseClock,
@@ -314,7 +307,7 @@ impl LeaderLease {
     async fn save_position(&self) {
         let state = self.writer.storage.state.clone();
         let fact = (self.address.clone(), lock(&self.state).position());
-        if let Err(error) = blocking(move || state.put_fact(&POSITION_KEY, &fact)).await {
+        if let Err(error) = blocking(move || state.put_fact(POSITION_KEY, &fact)).await {
             tracing::warn!(%error, "the position of the last backup could not be saved");
         }
     }

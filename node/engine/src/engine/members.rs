@@ -2,7 +2,7 @@
 //!
 //! The rules are in [`updraft_protocol::members`]. The network shell applies them to new connections, by the [`AdmissionPolicy`]
 //! that this module gives it. `grants` issues and renews grants, `revocations` gossips notices, and `access_list` has
-//! the seed sign them into the metadata. `overrides` applies what the seed has set for this machine.
+//! the seed sign them into the metadata. `tickets`, `waiting` and `overrides` are the seed's register.
 //!
 //! Only signatures of a current key of the role `members` count. After a rotation, the seed gives new grants to the
 //! machines in its registry, and the access list keeps the revocations.
@@ -13,16 +13,17 @@ use std::sync::Arc;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::key::PublicKey;
 use updraft_protocol::members::{
-    AccessList, AdmissionPolicy, Credential, EnrolmentRegister, Entitlement, GRANT_LIFETIME_S, Grant, MachineOverrides,
-    Member, MemberRole, Refusal, Revoked, Signed, TicketClaims, TicketProof, TicketSecret,
+    AccessList, AdmissionPolicy, Credential, EnrolmentRegister, Entitlement, GRANT_LIFETIME_S, Grant, Member,
+    MemberRole, Refusal, Revoked, Signed, TicketClaims, TicketProof, TicketSecret,
 };
 use updraft_protocol::meta::MetaFile;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::ControlMessage;
 
 use self::revocations::NoticeSync;
+pub use self::tickets::{check_terms, terms_text};
 use super::Engine;
-use crate::io::{Effect, EventKind, MembershipRecord, Now, StoreEffect, SwarmEffect};
+use crate::io::{Effect, EventKind, MembershipRecord, Now, StoreEffect, SwarmEffect, WaitingMachine};
 use crate::peers::{PeerSession, peer_of};
 
 mod access_list;
@@ -31,6 +32,8 @@ mod overrides;
 mod revocations;
 #[cfg(test)]
 mod tests;
+mod tickets;
+mod waiting;
 
 /// Time after a key rotation at which older sessions end. Until then they carry the new metadata, and no release.
 const ROTATION_GRACE_MS: u64 = 60_000;
@@ -45,12 +48,13 @@ pub(super) struct Members {
     rotated_ms: u64,
     /// On a seed: the last keys that were replaced, the number of all rotations, and its grants by those keys.
     former_keys: Vec<PublicKey>,
-    pub(super) key_generation: u32,
-    pub(super) former_grants: Vec<Signed>,
+    key_generation: u32,
+    former_grants: Vec<Signed>,
     /// [`MembershipRecord::recovered_generation`].
-    pub(super) recovered_generation: Option<u32>,
-    /// The overrides that this machine has from its seed.
-    overrides: MachineOverrides,
+    recovered_generation: Option<u32>,
+    tickets: tickets::TicketRegister,
+    waiting: BTreeMap<PeerId, WaitingMachine>,
+    overrides: overrides::OverrideState,
     /// The seeds of the access list, or of the ticket until there is a list.
     seeds: BTreeSet<PeerId>,
     /// The proof that this node has a ticket.
@@ -64,7 +68,7 @@ pub(super) struct Members {
     /// The content of the grant, if a current key has signed it.
     grant: Option<Grant>,
     /// On a seed: the machine that has used each single-use ticket.
-    pub(super) used: Arc<BTreeMap<u64, PeerId>>,
+    used: Arc<BTreeMap<u64, PeerId>>,
     /// When this seed last asked for its own grant.
     asked_ms: Option<u64>,
     revoked: Arc<Revoked>,
@@ -199,7 +203,8 @@ impl Engine {
         self.members.former_keys = before.former_keys;
         self.members.key_generation = before.key_generation;
         self.members.former_grants = before.former_grants;
-        self.members.overrides = before.overrides;
+        self.members.overrides.own = before.overrides;
+        self.members.overrides.own_labels = self.config.settings.labels.clone();
         self.members.recovered_generation = before.recovered_generation;
         let list;
         (self.members.keys, self.members.admits_guests, list) = self.members_role();
@@ -284,21 +289,20 @@ impl Engine {
             key_generation: members.key_generation,
             former_grants: members.former_grants.clone(),
             recovered_generation: members.recovered_generation,
-            overrides: members.overrides.clone(),
+            overrides: members.overrides.own.clone(),
         };
         self.push(StoreEffect::SaveMembership(membership));
     }
 
-    fn register(&self) -> Option<EnrolmentRegister> {
-        let seed = self.seed.as_ref()?;
-        Some(EnrolmentRegister {
-            members: seed.registry().claims().clone(),
+    fn register(&self) -> EnrolmentRegister {
+        EnrolmentRegister {
+            members: self.fleet.registry.claims().clone(),
             used: self.members.used.clone(),
-            counts: seed.registry().counts().clone(),
-            rules: seed.ticket_rules().clone(),
+            counts: self.fleet.registry.counts().clone(),
+            rules: self.members.tickets.rules.clone(),
             former_keys: self.members.former_keys.clone(),
             is_up_to_date: self.members.lists.are_known(),
-        })
+        }
     }
 
     /// Sends the admission policy to the network shell, if it has changed.
@@ -336,7 +340,7 @@ impl Engine {
             },
             seeds: members.seeds.clone(),
             revoked: members.revoked.clone(),
-            register: self.register(),
+            register: self.config.is_seed.then(|| self.register()),
         };
         // Others know a seed by their tickets, too.
         let has_grant = grant.is_some() || self.config.is_seed;

@@ -114,7 +114,7 @@ impl Engine {
         let mut refused = None;
         let before = self.effects.len();
         let view = self.braked_catalog().cloned();
-        let context = self.config.plan_context(view.as_deref(), &self.labels, &self.windows, now);
+        let context = self.config.plan_context(view.as_deref(), &self.windows, now);
         for subscription in self.subscriptions.iter_mut().filter(|one| one.spec.installs(product, channel)) {
             let result = action(subscription, &context);
             found = true;

@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 
 use updraft_protocol::digest::Digest;
-use updraft_protocol::legacy::RecompressionSupport;
 use updraft_protocol::meta::{MetaFile, MetaRequest, MetaResponse};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::push::{PushRequest, PushResponse};
@@ -17,7 +16,7 @@ use crate::io::{EventKind, MetaResult, Now, PushInput, PushedRole, SwarmEffect};
 use crate::metadata::catalog::{CatalogView, DownloadTarget};
 use crate::publish::incoming_pushes::{IncomingPushes, PushAction};
 use crate::publish::outgoing_push::{OutgoingPush, PushView};
-use crate::publish::patch_bases::patch_bases;
+use crate::publish::patch_bases::{patch_bases, recompression_support};
 use crate::publish::push_rule;
 use crate::transfer::fetch::PieceScheduler;
 
@@ -117,7 +116,10 @@ impl Engine {
         if let Some(new) = self.pushes.incoming.queried_release(peer, &push) {
             let bases = patch_bases(new, &[], &view, self.fleet());
             let artifacts = bases.iter().map(|base| base.artifact).collect();
-            return PushResponse::Bases { artifacts, recompression: RecompressionSupport::Fleet };
+            return PushResponse::Bases {
+                artifacts,
+                recompression: recompression_support(&new.id.product, self.fleet()),
+            };
         }
         let fetch = &self.fetch;
         let id = next_id(&mut self.pushes.next_id);

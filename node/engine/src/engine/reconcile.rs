@@ -181,7 +181,7 @@ impl Engine {
         let context = PlanContext {
             turn_denial: turn_denial.as_deref(),
             metadata_deadline_ms,
-            ..self.config.plan_context(view, &self.labels, &self.windows, now)
+            ..self.config.plan_context(view, &self.windows, now)
         };
         for subscription in &mut self.subscriptions {
             subscription.takes_turns = takes_turns;
@@ -229,11 +229,11 @@ impl EngineConfig {
     pub(super) fn plan_context<'a>(
         &'a self,
         view: Option<&'a CatalogView>,
-        labels: &'a Labels,
         windows: &'a OwnWindows,
         now: Now,
     ) -> PlanContext<'a> {
         let platform = &self.platform;
+        let labels = &self.settings.labels;
         let node_id = self.me.as_bytes();
         PlanContext { view, platform, labels, node_id, windows, turn_denial: None, metadata_deadline_ms: None, now }
     }

@@ -83,8 +83,6 @@ impl Engine {
         let Some(requested_ms) = self.ticks.requested_ms.take() else { return };
         let slept_ms = requested_ms.min(now.mono_ms).saturating_sub(self.last_tick.mono_ms);
         self.last_tick = self.last_tick.plus_ms(slept_ms);
-        if let Some(seed) = &mut self.seed {
-            seed.skip_sleep(slept_ms);
-        }
+        self.fleet.uptime.skip(slept_ms);
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use updraft_protocol::digest::Digest;
 use updraft_protocol::names::{Channel, Platform, Product};
-use updraft_protocol::node_status::{Label, Labels};
+use updraft_protocol::node_status::Labels;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::release::Release;
 use updraft_protocol::time::UtcTime;
@@ -31,15 +31,6 @@ pub struct PeerView {
     pub link: LinkView,
     /// Whether the peer is exempt from bandwidth limits, because it is on the local network.
     pub lan_exempt: bool,
-}
-
-/// The state by which other tasks make offers to update clients, while the engine goes on.
-#[derive(Debug, Clone, Default)]
-pub struct EngineSnapshot {
-    /// [`Engine::braked_catalog`].
-    pub catalog: Option<Arc<CatalogView>>,
-    /// [`Engine::labels`].
-    pub labels: Arc<Labels>,
 }
 
 impl Engine {
@@ -139,26 +130,6 @@ impl Engine {
         &self.fetch
     }
 
-    /// The name that this machine gives itself.
-    pub fn name(&self) -> Option<&Label> {
-        self.config.settings.name.as_ref()
-    }
-
-    /// The labels in effect: those from the seed, then those of the ticket, then those of the settings.
-    pub fn labels(&self) -> &Labels {
-        &self.labels
-    }
-
-    pub fn snapshot(&self) -> EngineSnapshot {
-        EngineSnapshot { catalog: self.braked_catalog().cloned(), labels: self.labels.clone() }
-    }
-
-    /// Whether nothing in `snapshot` has changed. Cheap enough to call after every input.
-    pub fn is_current(&self, snapshot: &EngineSnapshot) -> bool {
-        self.braked_catalog().map(Arc::as_ptr) == snapshot.catalog.as_ref().map(Arc::as_ptr)
-            && Arc::ptr_eq(&self.labels, &snapshot.labels)
-    }
-
     /// The current settings.
     pub fn settings(&self) -> &LiveSettings {
         &self.config.settings
@@ -177,10 +148,7 @@ impl Engine {
     /// The reason why a wanted artifact is not downloading; `None` if the artifact is downloading or is not wanted.
     pub fn waiting_for(&self, artifact: &Digest) -> Option<String> {
         if let Some(step) = self.patches.active(artifact) {
-            let applying = self
-                .patches
-                .is_applying(artifact)
-                .then(|| format!("applying the {}", step.describe(self.trees_of(&step.to.id.product))));
+            let applying = self.patches.is_applying(artifact).then(|| format!("applying the {step}"));
             return applying.or_else(|| step.chain().find_map(|step| self.waiting_for(&step.patch.sha256)));
         }
         let supply = self.wanted.get(artifact)?;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use semver::Version;
 use serde::{Deserialize, Serialize};
+use updraft_protocol::legacy;
 use updraft_protocol::node_status::ProductRecord;
 use updraft_protocol::outcome::InstallOutcome;
 use updraft_protocol::peer::PeerId;
@@ -40,6 +41,8 @@ pub enum MachineEffect {
     NoBuild,
     /// The machine cannot follow a rollback, because it has started an irreversible release.
     Irreversible,
+    /// The machine loses or misses the product only because it has 0.1.0, which matches no `and` and no `except`.
+    TooOld,
 }
 
 /// The machines on which a change has the same effect.
@@ -85,8 +88,9 @@ impl PolicyChange<'_> {
 
     fn assignment_effect(&self, before: &ChannelPolicy, node: &NodeRecord) -> Option<MachineEffect> {
         let (product, channel) = self.followed;
-        let selects = |selector: &MachineSelector| selector.includes(&node.status.labels);
+        let selects = |selector: &MachineSelector| legacy::selects(selector, &node.status);
         let assigns = |policy: &ChannelPolicy| policy.assigned_to.iter().any(selects);
+        let is_meant = |policy: &ChannelPolicy| policy.assigned_to.iter().any(|to| to.includes(&node.status.labels));
         let mut others = self.view.channels_of(product).filter(|(other, _)| *other != channel);
         // Seeds, which enrol with no ticket, take no assignments.
         if !node.claims.as_ref()?.covers(product) || others.any(|(_, policy)| assigns(policy)) {
@@ -97,6 +101,8 @@ impl PolicyChange<'_> {
         match (assigns(before), assigns(self.after)) {
             _ if installs().any(|(_, record)| record.is_own) => None,
             (false, true) if !has_product => Some(MachineEffect::Installs),
+            (true, false) if is_meant(self.after) => Some(MachineEffect::TooOld),
+            (false, false) if is_meant(self.after) && !is_meant(before) && !has_product => Some(MachineEffect::TooOld),
             (true, false) if has_product => Some(MachineEffect::Uninstalls),
             _ => None,
         }

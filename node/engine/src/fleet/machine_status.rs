@@ -7,13 +7,11 @@ use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::node_status::{ClosedGate, ProductRecord};
 use updraft_protocol::outcome::InstallOutcome;
 use updraft_protocol::rollout::{ChannelPolicy, Offer, StageTarget};
-use updraft_protocol::text::if_known;
 use updraft_protocol::time::UtcTime;
 
 use super::tally::result_of;
-use crate::install::plan::{GateName, OpenedBy};
+use crate::install::plan::{GateName, OpenedBy, REMOVAL_PREFIX};
 use crate::io::NodeRecord;
-use crate::legacy;
 
 /// The value that a node reports in place of a gate name while all gates are open and the release is downloading.
 pub(crate) const DOWNLOADING: &str = "downloading";
@@ -23,7 +21,7 @@ pub(crate) const DOWNLOADING: &str = "downloading";
 pub(crate) const MAX_UNSEEN_S: i64 = 25 * 60 * 60;
 
 /// The state of a machine, in one word. States in which a person must act come first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum MachineState {
@@ -36,7 +34,6 @@ pub enum MachineState {
     /// The machine did not connect for a long time.
     Gone,
     /// The machine does not run its channel's current release, and has reported no reason.
-    #[default]
     Behind,
     /// The machine is not connected, and its last report is stale.
     Offline,
@@ -54,17 +51,14 @@ updraft_protocol::display_as_in_json!(MachineState);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct MachineStatus<T = String> {
-    #[serde(deserialize_with = "if_known")]
     pub state: MachineState,
     /// The closed gate that keeps the machine from installing, if any.
-    #[serde(default, deserialize_with = "if_known")]
     pub gate: Option<GateName>,
     /// The reason for the state, as the machine reported it; `None` if there is no reason.
     pub reason: Option<T>,
     /// Time at which the gate that blocks the install opens by itself, if that is known.
     pub opens_at: Option<UtcTime>,
     /// The party that can open the gate that blocks the install; `None` if no action is needed.
-    #[serde(default, deserialize_with = "if_known")]
     pub opened_by: Option<OpenedBy>,
 }
 
@@ -162,7 +156,7 @@ pub fn machine_status<'a>(
     // The report of a removal may be from before the product was assigned again.
     let is_assigned =
         || policy.is_some_and(|policy| policy.assigned_to.iter().any(|to| to.includes(&node.status.labels)));
-    if let Some(removal) = node.closed_gate(followed).filter(|closed| legacy::is_removal(closed))
+    if let Some(removal) = node.closed_gate(followed).filter(|closed| closed.reason.starts_with(REMOVAL_PREFIX))
         && !(failure.is_some() && is_assigned())
     {
         return MachineStatus::from_gate(removal, true);
@@ -261,7 +255,6 @@ mod tests {
             channel: app().1,
             gate: gate.to_owned(),
             reason: "why".to_owned(),
-            is_removal: Some(false),
             opens_at: None,
         }));
         node

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
+use updraft_protocol::legacy;
 use updraft_protocol::members::TicketClaims;
 use updraft_protocol::names::Product;
 use updraft_protocol::node_status::{Label, NodeStatus, ProductRecord};
@@ -102,8 +103,8 @@ fn has_left(node: &NodeRecord, now: UtcTime) -> bool {
     away_s >= RETENTION_PERIOD_S && node.claims.as_ref().is_some_and(is_expired)
 }
 
-/// Combines the results that a machine reports in `record` with those that the seed has `known`. A truncated status
-/// has only the last attempt. Successes stay while their release is offered.
+/// Combines the results that a machine reports in `record` with those that the seed has `known`. A machine with 0.1.0
+/// reports only its last attempt. Successes stay while their release is offered.
 fn merge_results(record: &mut ProductRecord, known: &[InstallResult], policy: Option<&ChannelPolicy>, now: UtcTime) {
     let mut results = known.to_vec();
     let last = record.last.as_ref();
@@ -137,8 +138,7 @@ impl NodeRegistry {
         self.saved_seen.extend(nodes.iter().map(|(peer, node)| (peer.clone(), node.last_seen)));
         // 0.1.0 let machines share a name. The one that was seen last keeps it.
         nodes.sort_by_key(|(_, node)| std::cmp::Reverse(node.last_seen));
-        for (peer, mut node) in nodes {
-            node.convert_restriction();
+        for (peer, node) in nodes {
             let name = node.status.name.clone();
             self.nodes.insert(peer.clone(), node);
             self.index(&peer, None);
@@ -327,7 +327,8 @@ impl NodeRegistry {
             }
         }
         let enrolled = node.zip(after).filter(|(node, _)| !node.is_known_by_grant);
-        let due = enrolled.map(|(_, claims)| claims.clone());
+        let due = enrolled
+            .map(|(node, claims)| if node.needs_upgrade { legacy::upgrade_claims(claims) } else { claims.clone() });
         if self.claims.get(peer) != due.as_ref() {
             let claims = Arc::make_mut(&mut self.claims);
             _ = match due {

@@ -8,6 +8,7 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use updraft_protocol::legacy;
 use updraft_protocol::members::TicketRole;
 use updraft_protocol::names::Channel;
 use updraft_protocol::node_status::ProductRecord;
@@ -267,7 +268,7 @@ impl ChannelRules {
             let needs_percentile =
                 offer.stages.iter().any(|stage| stage.to.percent().is_some_and(|percent| percent < 100));
             let percentile = if needs_percentile { percentile_of(&build.artifact, machine.peer.as_bytes()) } else { 0 };
-            offer.stage_of(percentile, &node.status.labels)
+            legacy::stage_of(&self.policy, offer, percentile, &node.status, progress > MachineProgress::Deferred)
         };
         let is_new = node.first_seen > offer.since;
         let weight = match () {

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use semver::Version;
 use updraft_protocol::release::Release;
 
+use super::hook::HookPoll;
 use super::plan::InstallCause;
 use super::probation::Probation;
-use crate::io::{HookDeferral, InstallState, InstalledRelease, ReleaseStep};
+use crate::io::{InstallState, InstalledRelease, ReleaseStep};
 
 #[derive(Debug, Clone)]
 pub(super) struct InstallAttempt {
@@ -47,8 +48,7 @@ pub(super) enum AttemptState {
     /// `current` is being switched. A target that is still running needs no start. Next: `Starting`.
     Switching { target_is_running: bool },
     /// A release step runs. Next: `Switching` after `before-stop`; otherwise another step, `Starting` or `Failed`.
-    /// The runtime times a step out, because only it knows how long the step has waited for the disk.
-    Stepping { step: ReleaseStep },
+    Stepping { step: ReleaseStep, since_ms: u64 },
     /// The activation runs. Next: `Probation`, `Failed`, or the end.
     Starting { since_ms: u64 },
     /// The health is being checked. With `may_start`, the program may not be running yet, so a failed check
@@ -58,15 +58,6 @@ pub(super) enum AttemptState {
     Backoff,
     /// `current` points at a release that must be left. The next plan chooses the target of the rollback.
     Failed { cause: InstallCause, reason: String },
-}
-
-/// The runs of the pre-install hook for one unpacked release.
-#[derive(Debug, Clone, Default)]
-pub(super) struct HookPoll {
-    pub(super) result: Option<Result<(), HookDeferral>>,
-    pub(super) is_running: bool,
-    /// Time at which the hook last began or ended.
-    pub(super) at_ms: u64,
 }
 
 impl InstallAttempt {
@@ -111,7 +102,7 @@ impl InstallAttempt {
             AttemptState::Unpacking { .. } | AttemptState::Unpacked { .. } => InstallState::Verified,
             _ if self.cause == InstallCause::Restart => InstallState::Committed,
             _ if self.cause.is_rollback() => InstallState::RollingBack,
-            AttemptState::Switching { .. } | AttemptState::Stepping { step: ReleaseStep::BeforeStop } => {
+            AttemptState::Switching { .. } | AttemptState::Stepping { step: ReleaseStep::BeforeStop, .. } => {
                 InstallState::Armed
             }
             AttemptState::Probation { .. } => InstallState::Probation,

@@ -5,13 +5,22 @@
 use updraft_protocol::time::UtcTime;
 
 use super::Subscription;
-use super::attempt::{AttemptState, HookPoll, InstallAttempt};
+use super::attempt::{AttemptState, InstallAttempt};
 use super::health::WATCHDOG_MS;
 use super::plan::GateReason;
 use crate::io::{HookDeferral, InstallEffect, Now};
 
 /// Interval between two runs of the hook. So an approval is hardly older than this when the release starts.
 const HOOK_INTERVAL_MS: u64 = 15_000;
+
+/// The runs of the hook for one unpacked release.
+#[derive(Debug, Clone, Default)]
+pub(super) struct HookPoll {
+    result: Option<Result<(), HookDeferral>>,
+    is_running: bool,
+    /// Time at which the hook last began or ended.
+    at_ms: u64,
+}
 
 impl Subscription {
     /// The hook's objection to the unpacked release, and the time at which it ends.

@@ -4,7 +4,7 @@
 //! else as it is. A deliberate change is no damage.
 
 use super::{ProgramState, Subscription};
-use crate::io::{EventKind, InstallEffect, ProgramFault, TreeDamage, TreeInspection};
+use crate::io::{EventKind, InstallEffect, ProgramFault, StartMethod, TreeDamage, TreeInspection};
 
 /// Minimum interval between two inspections.
 const INSPECTION_INTERVAL_MS: u64 = 5_000;
@@ -43,8 +43,8 @@ impl Subscription {
     /// Whether the first inspection still looks for a program that a command has left running. On Windows, it would
     /// take a health check with the same executable for that program.
     pub(super) fn is_looking_for_program(&self) -> bool {
-        let is_detached = self.settings.capabilities().detaches_program;
-        is_detached && self.program == ProgramState::Unchecked && self.inspection.is_running
+        let is_command = matches!(self.settings.starter(), Some(StartMethod::Command(_)));
+        is_command && self.program == ProgramState::Unchecked && self.inspection.is_running
     }
 
     pub(super) fn inspected(&mut self, release_dir: &str, found: TreeInspection, now_ms: u64) {

@@ -7,7 +7,9 @@ use updraft_protocol::outcome::{HealthFault, InstallOutcome, InstallReport, Inst
 
 use super::health::{HealthStatus, HealthTracker};
 use super::{ProgramState, Subscription};
-use crate::io::{CheckResult, EventKind, HookContext, InstallEffect, InstalledRelease, ReleaseStep, StepFailure};
+use crate::io::{
+    CheckResult, EventKind, HookContext, InstallEffect, InstalledRelease, ReleaseStep, StartMethod, StepFailure,
+};
 
 /// The checks of one release that runs.
 #[derive(Debug)]
@@ -49,7 +51,8 @@ impl Subscription {
     /// Begins to monitor the running release. `health` continues the checks of its probation.
     pub(super) fn begin_monitor(&mut self, health: Option<HealthTracker>, is_own_start: bool, now_ms: u64) {
         // A node that runs needs no check of itself.
-        let policy = if self.settings.capabilities().replaces_node { None } else { self.settings.health.clone() };
+        let policy =
+            if self.settings.starter() == Some(&StartMethod::Node) { None } else { self.settings.health.clone() };
         let Some((release, policy)) = self.running().cloned().zip(policy) else {
             self.is_out_of_service = false;
             return;

@@ -184,7 +184,7 @@ impl Subscription {
         self.request = Some(OperatorRequest { id, install: None, result: None });
         self.abandon();
         let rollback = InstallAttempt::new(transaction, InstallCause::OperatorRollback, Some(left), to);
-        self.roll_back(rollback, "an operator asked for it", false);
+        self.roll_back(rollback, "an operator asked for it", false, context.now.mono_ms);
         Ok(())
     }
 

@@ -20,6 +20,7 @@ pub use self::gate::{Gate, GateName, OpenedBy};
 pub use self::input::{
     Assignment, InstallRequest, LocalSituation, PlanInput, Predecessor, ReleaseBackoff, RollbackRequest,
 };
+pub(crate) use self::reason::REMOVAL_PREFIX;
 pub use self::reason::{GateReason, RollbackRefusal};
 use crate::io::InstalledRelease;
 use crate::metadata::catalog::CatalogView;

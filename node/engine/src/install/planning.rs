@@ -146,7 +146,7 @@ impl Subscription {
                 self.begin_install(*cause, release, transaction, patch);
                 self.switch_when_cleared(waits_for.as_ref(), now);
             }
-            Some((cause, PlanAction::RollBack(to))) => self.leave_current(*cause, to.clone()),
+            Some((cause, PlanAction::RollBack(to))) => self.leave_current(*cause, to.clone(), now.mono_ms),
             Some((_, PlanAction::Start)) => self.restart_program(transaction(), now.mono_ms),
             Some((_, PlanAction::Stop)) => {
                 self.abandon();
@@ -177,7 +177,7 @@ impl Subscription {
         self.enter(AttemptState::Fetching { release: release.clone(), patch_error: None });
         // At a retry, the download is complete already.
         if self.backoffs.iter().all(|backoff| backoff.artifact != release.artifact) {
-            let how = patch.map(|patch| format!(" as a {}", patch.describe(self.installed.iter()))).unwrap_or_default();
+            let how = patch.map(|patch| format!(" as a {patch}")).unwrap_or_default();
             self.emit(EventKind::FetchStarted, release.id.version.clone(), format!("fetching {}{how}", release.id));
         }
     }
@@ -205,7 +205,7 @@ impl Subscription {
                     // A repair restores the release that runs, even a yanked one.
                     attempt.is_cancellable = attempt.cause != InstallCause::Repair;
                 }
-                self.switch(false);
+                self.switch(false, now.mono_ms);
             }
         }
     }

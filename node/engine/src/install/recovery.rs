@@ -17,6 +17,7 @@ use super::steps::ProbationStart;
 use super::{Holds, ProgramState, Subscription, SubscriptionSpec, release_dir};
 use crate::io::{
     ActivationSettings, DiskState, InstallDirection, InstallState, InstalledRelease, JournalEntry, ProgramFault,
+    StartMethod,
 };
 use crate::metadata::catalog::CatalogView;
 
@@ -131,12 +132,13 @@ impl Subscription {
             self.note_switched();
         }
         self.unproven = if cause == InstallCause::Adoption { Some(to) } else { None };
-        let is_supervised = self.settings.capabilities().supervises;
+        let is_unit = matches!(self.settings.starter(), Some(StartMethod::Units(_)));
+        // systemd keeps a unit running by itself.
         let has_survived = entry.state == InstallState::Probation
             && disk.program != Some(ProgramFault::Ended)
-            && (is_supervised || entry.is_clean_stop || cause == InstallCause::Adoption);
+            && (is_unit || entry.is_clean_stop || cause == InstallCause::Adoption);
         if cause.is_rollback() {
-            self.switch(is_running);
+            self.switch(is_running, now_ms);
         } else if has_switched && disk.current.is_none() && !failure.is_empty() {
             // Before the first release there was only the program that installed it.
             let reason = format!("`current` was taken away while the node did not run{failure}");
@@ -145,7 +147,7 @@ impl Subscription {
             let reason = format!("it was started {} times and did not prove itself{failure}", entry.attempts);
             self.fail(InstallCause::FailureRollback, reason);
         } else if is_repeated {
-            self.switch(false);
+            self.switch(false, now_ms);
         } else if is_running || has_survived {
             self.started(ProbationStart::Found(if has_survived { entry.remaining_ms } else { None }), now_ms);
         } else {
@@ -175,7 +177,7 @@ impl Subscription {
             if to.version < left.version || self.installed.as_ref() == Some(&to) || !failure.is_empty() {
                 let rollback = InstallAttempt::new(transaction, InstallCause::FailureRollback, Some(left), to);
                 let reason = format!("`current` was rolled back from outside the node{failure}");
-                return self.roll_back(rollback, &reason, disk.started_this_node);
+                return self.roll_back(rollback, &reason, disk.started_this_node, now_ms);
             }
         }
         let tried = self.journal.as_ref().filter(|entry| !entry.state.is_uninterruptible());

@@ -28,7 +28,7 @@ impl Subscription {
     }
 
     /// Begins a step of the current attempt. Returns false if the attempt has no such step.
-    pub(super) fn begin_step(&mut self, step: ReleaseStep) -> bool {
+    pub(super) fn begin_step(&mut self, step: ReleaseStep, now_ms: u64) -> bool {
         let (Some(attempt), Some(context)) = (&self.attempt, self.hook_context()) else { return false };
         let release = match step {
             _ if matches!(attempt.cause, InstallCause::Restart | InstallCause::UntriedRollback) => None,
@@ -50,7 +50,7 @@ impl Subscription {
         }
         let transaction = attempt.transaction.clone();
         self.is_out_of_service = true;
-        self.enter(AttemptState::Stepping { step });
+        self.enter(AttemptState::Stepping { step, since_ms: now_ms });
         self.run_step(transaction, step, &release, context);
         true
     }
@@ -63,7 +63,8 @@ impl Subscription {
         result: Result<(), StepFailure>,
         now_ms: u64,
     ) {
-        if !matches!(self.state_of(transaction), Some(AttemptState::Stepping { step: awaited }) if *awaited == step) {
+        if !matches!(self.state_of(transaction), Some(AttemptState::Stepping { step: awaited, .. }) if *awaited == step)
+        {
             return;
         }
         let Some(attempt) = &self.attempt else { return };
@@ -83,7 +84,7 @@ impl Subscription {
         }
         match step {
             ReleaseStep::BeforeStop => self.switch_link(false),
-            ReleaseStep::OnRollback if self.begin_step(ReleaseStep::BeforeStart) => {}
+            ReleaseStep::OnRollback if self.begin_step(ReleaseStep::BeforeStart, now_ms) => {}
             _ => self.activate(now_ms),
         }
     }

@@ -9,7 +9,7 @@ use super::Subscription;
 use super::attempt::{AttemptState, InstallAttempt};
 use super::backoff::QuarantineEntry;
 use super::plan::InstallCause;
-use crate::io::{AttemptOutcome, EventKind, FailureCause, InstallState, InstalledRelease, StepFailure};
+use crate::io::{AttemptOutcome, EventKind, FailureCause, InstallState, InstalledRelease, StartMethod, StepFailure};
 
 /// Separates the id of an attempt from the suffix of its rollback.
 const SEPARATOR: &str = "-back-";
@@ -30,7 +30,7 @@ impl Subscription {
     }
 
     /// Leaves the release of the current attempt for `target`, or ends the attempt if there is none.
-    pub(super) fn leave_current(&mut self, cause: InstallCause, target: Option<InstalledRelease>) {
+    pub(super) fn leave_current(&mut self, cause: InstallCause, target: Option<InstalledRelease>, now_ms: u64) {
         let Some(InstallAttempt { transaction, to: left, state, failure_output, .. }) = self.attempt.clone() else {
             return;
         };
@@ -40,7 +40,7 @@ impl Subscription {
             let target_is_running = cause == InstallCause::UntriedRollback && self.settings.steps.is_none();
             let rollback =
                 InstallAttempt { failure_output, ..InstallAttempt::new(transaction, cause, Some(left), target) };
-            return self.roll_back(rollback, &reason, target_is_running);
+            return self.roll_back(rollback, &reason, target_is_running, now_ms);
         }
         let version = &left.version;
         let product = self.spec.product.clone();
@@ -73,7 +73,7 @@ impl Subscription {
                 AttemptOutcome::new(EventKind::Alarm, left.version, text)
             }
         };
-        let is_itself = self.settings.capabilities().replaces_node && !self.is_past_return();
+        let is_itself = self.settings.starter() == Some(&StartMethod::Node) && !self.is_past_return();
         self.unproven.take_if(|_| is_itself && self.settings.package_version.is_some());
         self.end(outcome);
         // Before the first release of Updraft itself there was the program of the package.
@@ -96,7 +96,7 @@ impl Subscription {
     }
 
     /// Begins a rollback. Only a failure quarantines the release that is left: an operator uses a hold.
-    pub(super) fn roll_back(&mut self, rollback: InstallAttempt, reason: &str, target_is_running: bool) {
+    pub(super) fn roll_back(&mut self, rollback: InstallAttempt, reason: &str, target_is_running: bool, now_ms: u64) {
         let failed = if rollback.cause == InstallCause::FailureRollback { rollback.from.clone() } else { None };
         let target = rollback.to.version.clone();
         self.attempt = Some(InstallAttempt { reason: Some(reason.to_owned()), ..rollback });
@@ -106,7 +106,7 @@ impl Subscription {
             self.write_journal(InstallState::RollingBack, Some(outcome));
             self.emit(EventKind::InstallFailed, failed.version, text);
         }
-        self.switch(target_is_running);
+        self.switch(target_is_running, now_ms);
     }
 
     /// Quarantines a release that has failed, and returns the outcome for the journal.

@@ -6,14 +6,15 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::names::Platform;
 use updraft_protocol::release::Release;
 
-use super::attempt::{AttemptState, HookPoll, InstallAttempt};
+use super::attempt::{AttemptState, InstallAttempt};
 use super::health::WATCHDOG_MS;
+use super::hook::HookPoll;
 use super::plan::InstallCause;
 use super::probation::{Probation, ProbationStatus};
 use super::{ProgramState, Subscription, rollback};
 use crate::io::{
     CheckResult, EventKind, FailureCause, HookContext, InstallEffect, InstallResponse, InstalledRelease, PatchStep,
-    ReleaseStep, StepFailure,
+    ReleaseStep, StartMethod, StepFailure,
 };
 use crate::metadata::catalog::CatalogView;
 
@@ -173,16 +174,16 @@ impl Subscription {
     }
 
     /// Counts a start, writes it to the journal, and has the running release drained and `current` switched.
-    pub(super) fn switch(&mut self, target_is_running: bool) {
+    pub(super) fn switch(&mut self, target_is_running: bool, now_ms: u64) {
         let Some(attempt) = &mut self.attempt else { return };
         attempt.starts = attempt.starts.saturating_add(1);
         if attempt.cause.is_rollback() {
             attempt.transaction = rollback::transaction(&attempt.transaction, attempt.starts);
-        } else if self.settings.capabilities().replaces_node {
+        } else if self.settings.starter() == Some(&StartMethod::Node) {
             attempt.needs_neighbour |= self.has_neighbour;
         }
         self.monitor = None;
-        if target_is_running || !self.begin_step(ReleaseStep::BeforeStop) {
+        if target_is_running || !self.begin_step(ReleaseStep::BeforeStop, now_ms) {
             self.switch_link(target_is_running);
         }
     }
@@ -226,7 +227,7 @@ impl Subscription {
 
     /// Starts the release that `current` points at, after the steps that come first.
     pub(super) fn start(&mut self, now_ms: u64) {
-        if !self.begin_step(ReleaseStep::OnRollback) && !self.begin_step(ReleaseStep::BeforeStart) {
+        if !self.begin_step(ReleaseStep::OnRollback, now_ms) && !self.begin_step(ReleaseStep::BeforeStart, now_ms) {
             self.activate(now_ms);
         }
     }
@@ -332,7 +333,7 @@ impl Subscription {
                     ProbationStart::Found(left_ms) => (false, left_ms),
                 };
                 let probation = Box::new(Probation::new(health, left_ms, is_own, now_ms));
-                let may_start = !is_own && self.settings.capabilities().detaches_program;
+                let may_start = !is_own && matches!(self.settings.starter(), Some(StartMethod::Command(_)));
                 self.enter(AttemptState::Probation { probation, may_start });
                 self.poll_probation(now_ms);
             }
@@ -365,7 +366,7 @@ impl Subscription {
 
     fn poll_probation(&mut self, now_ms: u64) {
         let (Some(context), is_first) = (self.hook_context(), self.is_first_start()) else { return };
-        let has_supervisor = self.settings.capabilities().supervises;
+        let has_supervisor = matches!(self.settings.starter(), Some(StartMethod::Units(_)));
         let Some(InstallAttempt { state: AttemptState::Probation { probation, .. }, transaction, .. }) =
             &mut self.attempt
         else {
@@ -385,21 +386,26 @@ impl Subscription {
         }
     }
 
-    /// Requests the checks that are due, retries a postponed step, and ends a start that has timed out.
+    /// Requests the checks that are due, retries a postponed step, and ends a step that has timed out.
     pub(crate) fn tick(&mut self, now_ms: u64) {
         self.poll_monitor(now_ms);
         let Some(attempt) = &self.attempt else { return };
         let start_timeout_ms = self.settings.activation.as_ref().map_or(0, |activation| activation.timeout_ms);
-        let is_overdue = |since_ms| now_ms.saturating_sub(since_ms) >= start_timeout_ms + WATCHDOG_MS;
+        // A step may have to stop the service first.
+        let step_timeout_ms = self.settings.steps.as_ref().map_or(0, |steps| steps.timeout_ms + start_timeout_ms);
+        let is_overdue = |since_ms, timeout_ms: u64| now_ms.saturating_sub(since_ms) >= timeout_ms + WATCHDOG_MS;
         match attempt.state {
             AttemptState::Probation { .. } => self.poll_probation(now_ms),
-            AttemptState::Starting { since_ms } if is_overdue(since_ms) => {
+            AttemptState::Starting { since_ms } if is_overdue(since_ms, start_timeout_ms) => {
                 self.start_failed(
                     StepFailure { reason: "its start did not end".to_owned(), ..StepFailure::timed_out() },
                     now_ms,
                 );
             }
-            AttemptState::Backoff if !self.is_in_backoff(&attempt.to.artifact, now_ms) => self.switch(false),
+            AttemptState::Stepping { step, since_ms } if is_overdue(since_ms, step_timeout_ms) => {
+                self.release_step_ended(&attempt.transaction.clone(), step, Err(StepFailure::timed_out()), now_ms);
+            }
+            AttemptState::Backoff if !self.is_in_backoff(&attempt.to.artifact, now_ms) => self.switch(false, now_ms),
             _ => {}
         }
     }

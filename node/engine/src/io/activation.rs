@@ -49,20 +49,17 @@ impl ActivationSettings {
         self.activation.is_some() || self.health.is_some()
     }
 
-    /// The capabilities of the service manager. Without an activation, there are none.
-    pub fn capabilities(&self) -> ServiceCapabilities {
-        self.activation.as_ref().map(Activation::capabilities).unwrap_or_default()
-    }
-
-    /// The units that start releases and run their steps.
-    pub fn units(&self) -> impl Iterator<Item = &String> {
-        let started = self.activation.iter().flat_map(Activation::units);
-        started.chain(self.steps.iter().flat_map(|steps| &steps.unit))
+    /// The start method, if the node starts releases.
+    pub fn starter(&self) -> Option<&StartMethod> {
+        self.activation.as_ref().map(|activation| &activation.starter)
     }
 
     /// The commands that run as the node's user.
     pub fn commands_of_node(&self) -> impl Iterator<Item = &[String]> {
-        let start = self.activation.as_ref().and_then(Activation::command);
+        let start = self.starter().and_then(|starter| match starter {
+            StartMethod::Command(command) | StartMethod::Reboot(command) => Some(command),
+            StartMethod::Units(_) | StartMethod::Node => None,
+        });
         let check = self.health.iter().filter_map(|health| match &health.check {
             HealthProbe::Command(command) => Some(command),
             _ => None,
@@ -112,11 +109,6 @@ impl ReleaseStep {
         [Self::BeforeStop, Self::OnRollback, Self::BeforeStart, Self::Health, Self::AfterHealthy];
     /// The directory of a release that holds its steps.
     pub const DIRECTORY: &str = "updraft-steps";
-
-    /// Whether the step changes the service's data, which no release should use meanwhile.
-    pub fn needs_stopped_service(self) -> bool {
-        matches!(self, Self::OnRollback | Self::BeforeStart)
-    }
 }
 
 /// The settings for release steps.
@@ -137,51 +129,7 @@ pub struct Activation {
     pub timeout_ms: u64,
 }
 
-impl Activation {
-    pub fn capabilities(&self) -> ServiceCapabilities {
-        let none = ServiceCapabilities::default();
-        match self.starter {
-            StartMethod::Units(_) => ServiceCapabilities { can_stop: true, supervises: true, ..none },
-            StartMethod::Command(_) => ServiceCapabilities { detaches_program: true, ..none },
-            StartMethod::Reboot(_) => ServiceCapabilities { reboots: true, ..none },
-            StartMethod::Node => ServiceCapabilities { replaces_node: true, ..none },
-        }
-    }
-
-    /// The command that a start runs as the node's user, if any.
-    pub fn command(&self) -> Option<&Vec<String>> {
-        match &self.starter {
-            StartMethod::Command(command) | StartMethod::Reboot(command) => Some(command),
-            StartMethod::Units(_) | StartMethod::Node => None,
-        }
-    }
-
-    fn units(&self) -> &[String] {
-        match &self.starter {
-            StartMethod::Units(units) => units,
-            StartMethod::Command(_) | StartMethod::Reboot(_) | StartMethod::Node => &[],
-        }
-    }
-}
-
-/// The properties of a service manager on which decisions depend.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[expect(clippy::struct_excessive_bools, reason = "a manager may have any combination")]
-pub struct ServiceCapabilities {
-    /// The manager can stop the service, for example for a migration.
-    pub can_stop: bool,
-    /// The manager keeps the service running without the node, and reports its crashes.
-    pub supervises: bool,
-    /// A start may leave a program running that nobody supervises. The node looks for it, and starts it again.
-    pub detaches_program: bool,
-    /// A start reboots the machine.
-    pub reboots: bool,
-    /// The service is this node, which exits for a start.
-    pub replaces_node: bool,
-}
-
-/// The mechanism that starts a release. The engine only carries it from the settings to the installer, and decides by
-/// [`ServiceCapabilities`].
+/// The mechanism that starts a release.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StartMethod {
     /// Restart the systemd units with these names.

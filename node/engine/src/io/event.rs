@@ -180,8 +180,6 @@ pub enum EventKind {
     MemberRevoked,
     /// The admission of guests was turned on or off.
     GuestsChanged,
-    /// An operator requested a change that no other kind describes.
-    OperatorRequest,
     /// A seed refuses to admit this node.
     Refused,
 }
@@ -213,7 +211,6 @@ impl EventKind {
                 | Self::IdentityShared
                 | Self::MemberRevoked
                 | Self::GuestsChanged
-                | Self::OperatorRequest
         ) || self.is_alarm()
     }
 

@@ -34,7 +34,7 @@ pub struct NodeRecord {
     /// Whether a new machine has taken this one's name, as after re-imaging. It counts as gone until it returns.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_replaced: bool,
-    /// Whether a recovery under 0.2.0 has restricted the machine. Becomes `is_known_by_grant` at the start.
+    /// Whether the machine had 0.1.0 at a recovery, and gets only Updraft itself until it has a later version.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_upgrade: bool,
     /// The IP address from which the node connected last.

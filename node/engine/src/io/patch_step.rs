@@ -1,15 +1,13 @@
 //! A patch between two releases.
 
+use std::fmt;
 use std::iter::successors;
 use std::sync::Arc;
 
-use semver::Version;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::patch::Patch;
 use updraft_protocol::release::Release;
 use updraft_protocol::units::bytes;
-
-use super::InstalledRelease;
 
 /// A patch, with its base release and the release that it produces.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,24 +41,15 @@ impl PatchStep {
     pub fn length(&self) -> u64 {
         self.chain().map(|step| step.patch.length).sum()
     }
+}
 
-    /// The version of the base. Several may have its artifact, so that of one of the machine's `trees` is preferred.
-    pub(crate) fn base_version<'a>(&'a self, mut trees: impl Iterator<Item = &'a InstalledRelease>) -> &'a Version {
-        let base = self.base();
-        trees.find(|tree| tree.artifact == base.artifact).map_or(&base.id.version, |tree| &tree.version)
-    }
-
-    /// A text such as `patch from 1.2.0: 117 KiB instead of 3.9 MiB`, or `chain of 2 patches from ...`.
-    pub(crate) fn describe<'a>(&'a self, trees: impl Iterator<Item = &'a InstalledRelease>) -> String {
-        let what = match self.chain().count() {
-            1 => "patch".to_owned(),
-            count => format!("chain of {count} patches"),
-        };
-        format!(
-            "{what} from {}: {} instead of {}",
-            self.base_version(trees),
-            bytes(self.length()),
-            bytes(self.to.length)
-        )
+/// Formats the patch as `patch from 1.2.0: 117 KiB instead of 3.9 MiB`, or as `chain of 2 patches from ...`.
+impl fmt::Display for PatchStep {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.chain().count() {
+            1 => f.write_str("patch")?,
+            count => write!(f, "chain of {count} patches")?,
+        }
+        write!(f, " from {}: {} instead of {}", self.base().id.version, bytes(self.length()), bytes(self.to.length))
     }
 }

@@ -55,9 +55,6 @@ pub enum TicketState {
     Void,
     Expired,
     Revoked,
-    /// A state that only a newer seed knows.
-    #[serde(other)]
-    Unknown,
 }
 
 updraft_protocol::display_as_in_json!(TicketState);

@@ -1,4 +1,4 @@
-//! The operator's settings that the engine uses.
+//! Settings that an operator can change while the node runs.
 
 use updraft_protocol::node_status::{Label, Labels};
 
@@ -13,7 +13,7 @@ const DEFAULT_KEEP_RELEASES: u32 = 2;
 const DEFAULT_GONE_AFTER_S: i64 = 7 * 86_400;
 
 /// Settings that need no restart.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LiveSettings {
     /// Bandwidth limits, and the times at which they apply.
     pub limits: BandwidthLimits,
@@ -22,36 +22,38 @@ pub struct LiveSettings {
     /// Total size of stored artifacts above which a mirror keeps fewer old releases; `None` for no limit. A mirror
     /// always keeps the current and the previous release, and releases that are installed or were requested.
     pub cache_limit_bytes: Option<u64>,
-    /// The windows in which installs may begin.
-    pub maintenance: MaintenanceSchedule,
-    /// The name that the machine reports to the seed, if any.
-    pub name: Option<Label>,
-    /// The labels of the settings alone. Decisions use [`Engine::labels`](crate::Engine::labels).
-    pub labels: Labels,
-    /// Whether the machine sends the output of failed checks and services to its seed. Output can hold secrets.
-    pub reports_output: bool,
-}
-
-/// Settings that change only with a restart.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FixedSettings {
     /// Number of releases that a mirror keeps of each channel; at least 1.
     pub keep_releases: u32,
+    /// The windows in which installs may begin.
+    pub maintenance: MaintenanceSchedule,
     /// Maximum number of neighbours that the node is connected to at once.
     pub max_peers: usize,
     /// The name of the machine's site, for networks in which addresses do not show which peers are near.
     pub site: Option<String>,
     /// Seconds after which a machine that does not connect counts as gone.
     pub gone_after_s: i64,
+    /// The name that the machine reports to the seed, if any.
+    pub name: Option<Label>,
+    /// The labels that the machine reports to the seed.
+    pub labels: Labels,
+    /// Whether the machine sends the output of failed checks and services to its seed. Output can hold secrets.
+    pub reports_output: bool,
 }
 
-impl Default for FixedSettings {
+impl Default for LiveSettings {
     fn default() -> Self {
         Self {
+            limits: BandwidthLimits::default(),
+            egress_budget_percent: None,
+            cache_limit_bytes: None,
             keep_releases: DEFAULT_KEEP_RELEASES,
+            maintenance: MaintenanceSchedule::default(),
             max_peers: DEFAULT_MAX_PEERS,
             site: None,
             gone_after_s: DEFAULT_GONE_AFTER_S,
+            name: None,
+            labels: Labels::new(),
+            reports_output: false,
         }
     }
 }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use semver::Version;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::limits::MAX_PATCHES;
-use updraft_protocol::names::Channel;
-use updraft_protocol::patch::Patch;
+use updraft_protocol::names::{Channel, Product};
+use updraft_protocol::patch::{Patch, RECOMPRESSING_SCHEMA, RecompressionSupport};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::release::Release;
 
@@ -69,6 +69,17 @@ fn chains_of(release: &Release) -> impl Iterator<Item = Option<&Channel>> {
 
 fn is_in(release: &Release, chain: Option<&Channel>) -> bool {
     chains_of(release).any(|own| own == chain)
+}
+
+/// Tells, at a seed, whether all machines of the `fleet` that install `product` can apply a patch that sees through
+/// compressed files.
+pub fn recompression_support(product: &Product, fleet: &BTreeMap<PeerId, NodeRecord>) -> RecompressionSupport {
+    let installs = |node: &&NodeRecord| !node.is_missed && node.products.iter().any(|((other, _), _)| other == product);
+    if fleet.values().filter(installs).all(|node| node.status.patch_schema >= Some(RECOMPRESSING_SCHEMA)) {
+        RecompressionSupport::Fleet
+    } else {
+        RecompressionSupport::Seed
+    }
 }
 
 /// Returns the patches that are still needed once `new` is listed, each as the digests of its base and its result: those

@@ -1,5 +1,4 @@
 use std::os::unix::fs::symlink;
-use std::path::Path;
 use std::process::Command;
 
 use updraft_platform::test_util::other_users_directory;

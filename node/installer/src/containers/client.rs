@@ -1,47 +1,26 @@
 //! Calls of the `docker` client, which also speaks to Podman's socket. Its error output goes to the service's log.
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
-use std::io::{self, PipeWriter};
+use std::io::{self, Seek as _};
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
-use std::time::Duration;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
 
-use serde::Deserialize;
-use serde_json::Value;
+use updraft_platform::bounded;
+use updraft_platform::process::describe_exit;
 use updraft_platform::service::NOTIFY_VARIABLE;
-use updraft_platform::subprocess::{Subprocess, SubprocessError};
 
 use super::ContainersError;
+use super::monitor::Container;
 
 /// Timeout of a call that changes no container.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(120);
 /// Timeout of a call that loads an image or changes containers. The node usually gives up earlier.
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(3_600);
-
-/// The parts of `docker container inspect` that matter here.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub(super) struct Container {
-    pub(super) id: String,
-    pub(super) restart_count: u64,
-    pub(super) state: Value,
-    config: Value,
-}
-
-impl Container {
-    pub(super) fn service(&self) -> &str {
-        self.config["Labels"]["com.docker.compose.service"].as_str().unwrap_or_default()
-    }
-
-    pub(super) fn is_failing(&self) -> bool {
-        self.state["Status"] == "restarting" || self.state["Status"] == "running" && self.health() == "unhealthy"
-    }
-
-    pub(super) fn health(&self) -> &str {
-        self.state["Health"]["Status"].as_str().unwrap_or_default()
-    }
-}
+pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_secs(3_600);
+/// Interval at which a running client is checked for its end.
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
+/// Maximum size of the engine's response, in bytes.
+const MAX_RESPONSE_BYTES: u64 = 64 * 1024 * 1024;
 
 /// A client for the containers of one Compose project.
 #[derive(Debug)]
@@ -53,43 +32,71 @@ pub(super) struct EngineClient {
     pub(super) variables: BTreeMap<String, String>,
 }
 
-fn failure(command: &str, detail: impl Display) -> ContainersError {
-    ContainersError::Engine { command: command.to_owned(), detail: detail.to_string() }
+/// A call that has begun.
+#[derive(Debug)]
+pub(super) struct EngineCall {
+    pub(super) child: Child,
+    command: String,
+}
+
+fn failure(command: &str, error: &io::Error) -> ContainersError {
+    ContainersError::Engine { command: command.to_owned(), detail: format!("cannot be run: {error}") }
+}
+
+impl EngineCall {
+    /// Waits for the client's success. Kills it after `timeout`.
+    pub(super) fn finish(mut self, timeout: Duration) -> Result<(), ContainersError> {
+        let deadline = Instant::now() + timeout;
+        let detail = loop {
+            match self.child.try_wait().map_err(|error| failure(&self.command, &error))? {
+                Some(status) if status.success() => return Ok(()),
+                Some(status) => break describe_exit(status),
+                None if Instant::now() < deadline => std::thread::sleep(POLL_INTERVAL),
+                None => {
+                    self.abort();
+                    break format!("did not end within {} s", timeout.as_secs());
+                }
+            }
+        };
+        Err(ContainersError::Engine { command: self.command, detail })
+    }
+
+    pub(super) fn abort(&mut self) {
+        // An error means that the client has ended already.
+        let _ = self.child.kill().and_then(|()| self.child.wait());
+    }
 }
 
 impl EngineClient {
-    /// Prepares `docker COMMAND ARGUMENTS`.
-    fn call(&self, command: &str, arguments: &[&str], timeout: Duration) -> Subprocess {
+    /// Starts `docker COMMAND ARGUMENTS`.
+    pub(super) fn start(
+        &self,
+        command: &str,
+        arguments: &[&str],
+        input: Stdio,
+        output: Stdio,
+    ) -> Result<EngineCall, ContainersError> {
         let mut client = Command::new("docker");
-        client.args(command.split(' ')).args(arguments).current_dir(&self.directory);
+        client.args(command.split(' ')).args(arguments).stdin(input).stdout(output).current_dir(&self.directory);
         // Root's own settings of the client could choose another engine, or put proxy passwords into containers.
         client.envs(&self.variables).env("DOCKER_CONFIG", &self.directory).env_remove(NOTIFY_VARIABLE);
-        Subprocess::new(client, timeout).stderr(Stdio::inherit())
+        let child = client.spawn().map_err(|error| failure(command, &error))?;
+        Ok(EngineCall { child, command: command.to_owned() })
     }
 
     /// Returns the standard output of a call.
     pub(super) fn query(&self, command: &str, arguments: &[&str]) -> Result<String, ContainersError> {
-        let output = self.call(command, arguments, QUERY_TIMEOUT).run().map_err(|error| failure(command, error))?;
-        Ok(String::from_utf8_lossy(&output).into_owned())
-    }
-
-    /// Loads the archive that `write` produces. An error of `write` comes first, because it makes the engine fail, too.
-    pub(super) fn load(
-        &self,
-        write: impl FnOnce(PipeWriter) -> Result<(), ContainersError>,
-    ) -> Result<(), ContainersError> {
-        let (reader, writer) = io::pipe().map_err(|error| failure("load", SubprocessError::NotStarted(error)))?;
-        let call = self.call("load", &["--quiet"], CHANGE_TIMEOUT).stdin(reader.into());
-        let loading = std::thread::spawn(|| call.run());
-        let written = write(writer);
-        let loaded = loading.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-        written.and(loaded.map(drop).map_err(|error| failure("load", error)))
+        let failed = |error| failure(command, &error);
+        let mut output = tempfile::tempfile().map_err(failed)?;
+        self.start(command, arguments, Stdio::null(), output.try_clone().map_err(failed)?.into())?
+            .finish(QUERY_TIMEOUT)?;
+        let bytes = output.rewind().and_then(|()| bounded::read_open(output, MAX_RESPONSE_BYTES)).map_err(failed)?;
+        Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
 
     fn compose(&self, arguments: &[&str]) -> Result<(), ContainersError> {
         let arguments = [&["--project-name", &self.project, "--progress=quiet"], arguments].concat();
-        let call = self.call("compose", &arguments, CHANGE_TIMEOUT).stdout(Stdio::inherit());
-        call.run().map(drop).map_err(|error| failure("compose", error))
+        self.start("compose", &arguments, Stdio::null(), Stdio::inherit())?.finish(CHANGE_TIMEOUT)
     }
 
     pub(super) fn up(&self, file: &str) -> Result<(), ContainersError> {
@@ -110,13 +117,13 @@ impl EngineClient {
         if ids.is_empty() {
             return Ok(Vec::new());
         }
-        serde_json::from_str(&self.query(command, &ids)?)
-            .map_err(|error| failure(command, format!("printed an invalid response: {error}")))
+        serde_json::from_str(&self.query(command, &ids)?).map_err(|error| failure(command, &error.into()))
     }
 
     /// Copies a container's last lines to the service's log, where the node finds them.
     pub(super) fn show_log(&self, id: &str) {
+        let call = self.start("logs", &["--tail=20", id], Stdio::null(), Stdio::inherit());
         // The client has printed its own error.
-        let _ = self.call("logs", &["--tail=20", id], QUERY_TIMEOUT).stdout(Stdio::inherit()).run();
+        let _ = call.and_then(|call| call.finish(QUERY_TIMEOUT));
     }
 }

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::io::{self, BufReader, BufWriter, Read, Write};
+use std::process::Stdio;
 
 use serde_json::json;
 use updraft_archive::compose::image::{self, ImageError, TAR_BLOCK_BYTES};
@@ -15,7 +16,7 @@ use updraft_platform::file::WRITE_CHUNK_BYTES;
 use updraft_protocol::digest::{Digest, Hasher};
 
 use super::ContainersError;
-use super::client::EngineClient;
+use super::client::{CHANGE_TIMEOUT, EngineClient};
 
 /// Maximum number of layers of an image. Overlay file systems stack fewer.
 const MAX_LAYERS: usize = 256;
@@ -58,15 +59,22 @@ impl ReleaseImage {
 
     /// Streams the image to the engine, without a copy on disk.
     pub(super) fn load(&self, tree: &Dir, client: &EngineClient) -> Result<(), ContainersError> {
-        client.load(|input| match self.write_archive(tree, &mut BufWriter::with_capacity(WRITE_CHUNK_BYTES, input)) {
+        let mut call = client.start("load", &["--quiet"], Stdio::piped(), Stdio::null())?;
+        let input = call.child.stdin.take().expect("the input is a pipe");
+        // The pipe is closed at the end of this statement: the client waits for that.
+        let written = self.write_archive(tree, &mut BufWriter::with_capacity(WRITE_CHUNK_BYTES, input));
+        match written {
             Err(ImageError::Io(error)) if error.kind() != io::ErrorKind::BrokenPipe => {
+                call.abort();
                 tracing::warn!(%error, "an image of the release cannot be read");
                 Err(ContainersError::InvalidImage(self.service.clone()))
             }
-            // After a broken pipe, the client's own failure is the better reason.
-            Ok(()) | Err(ImageError::Io(_)) => Ok(()),
-            Err(source) => Err(self.refusal(source)),
-        })
+            Ok(()) | Err(ImageError::Io(_)) => call.finish(CHANGE_TIMEOUT),
+            Err(source) => {
+                call.abort();
+                Err(self.refusal(source))
+            }
+        }
     }
 
     /// Writes the image in the format of `docker save`.

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use serde::Deserialize;
 use serde_json::Value;
 
 use super::ContainersError;
-use super::client::{Container, EngineClient};
+use super::client::EngineClient;
 
 /// Time in which a container that was failing before the start may recover. After a rollback of the database, the
 /// unchanged web server is still marked as unhealthy until its next check.
@@ -23,6 +24,30 @@ pub enum ContainerProblem {
     Ended(i64),
     #[error("has no container")]
     Missing,
+}
+
+/// The parts of `docker container inspect` that matter here.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct Container {
+    id: String,
+    restart_count: u64,
+    state: Value,
+    config: Value,
+}
+
+impl Container {
+    fn service(&self) -> &str {
+        self.config["Labels"]["com.docker.compose.service"].as_str().unwrap_or_default()
+    }
+
+    fn is_failing(&self) -> bool {
+        self.state["Status"] == "restarting" || self.state["Status"] == "running" && self.health() == "unhealthy"
+    }
+
+    fn health(&self) -> &str {
+        self.state["Health"]["Status"].as_str().unwrap_or_default()
+    }
 }
 
 /// The verdict on all containers of an application.

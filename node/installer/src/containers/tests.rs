@@ -1,4 +1,4 @@
-//! Tests of all that happens before and after the calls of an engine. `tests/system/containers` runs real engines.
+//! Tests of all that happens before and after the calls of an engine. `tests/containers` runs real engines.
 
 use std::fs;
 use std::time::Instant;
@@ -7,8 +7,7 @@ use updraft_archive::test_util::disk;
 use updraft_platform::file::symlink;
 use updraft_protocol::digest::Digest;
 
-use super::client::Container;
-use super::monitor::ApplicationState;
+use super::monitor::{ApplicationState, Container};
 use super::*;
 
 struct Machine {

@@ -135,7 +135,7 @@ impl AdmissionControl {
         match self.verify(&policy, peer, &credential) {
             Ok(member) => {
                 on_admit();
-                send_message(&mut stream, &Answer::Welcome(policy.credential.clone())).await?;
+                send_message(&mut stream, &Answer::Welcome(policy.credential_for(&id, &credential))).await?;
                 Ok(member)
             }
             Err(refusal) => {

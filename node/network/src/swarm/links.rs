@@ -17,8 +17,7 @@ use libp2p::core::transport::PortUse;
 use libp2p::swarm::ConnectionId;
 use tokio::time::Instant;
 
-/// Time allowed for starting a session on a new connection. The connection is closed if the time runs out.
-pub(super) const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
+use super::streams::OPEN_TIMEOUT;
 
 /// Time to wait for a peer to close a duplicate connection that it dialled. If the duplicate stays open, the peer is
 /// assumed to have lost the first connection, and the session moves to the duplicate.

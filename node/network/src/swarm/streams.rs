@@ -11,6 +11,7 @@ use std::collections::{HashMap, VecDeque};
 use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use futures::future::Either;
 use libp2p::core::transport::PortUse;
@@ -26,7 +27,10 @@ use libp2p::{Multiaddr, PeerId, Stream, StreamProtocol};
 use tokio::time::{Instant, Sleep, sleep_until};
 use updraft_protocol::transfer::{CONTROL_PROTOCOL, DATA_PROTOCOL};
 
-use super::links::{LinkAction, OPEN_TIMEOUT, PeerLinks};
+use super::links::{LinkAction, PeerLinks};
+
+/// Time allowed for starting a session on a new connection. The connection is closed if the time runs out.
+pub(super) const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The two open streams of a session.
 #[derive(Debug)]

@@ -5,7 +5,6 @@ use std::process::Command;
 
 use super::service;
 use crate::atomic;
-use crate::subprocess::Subprocess;
 
 /// The file in which root gives permissions to products. The node's own settings would not do: its user writes those.
 pub const PERMISSIONS_FILE: &str = "/etc/updraft/containers.toml";
@@ -54,10 +53,11 @@ pub fn sync_disks() {
 /// Runs a command whose words have no spaces, and returns its output.
 fn run(line: &str) -> Result<String, String> {
     let words: Vec<&str> = line.split(' ').collect();
-    let mut command = Command::new(words[0]);
-    command.args(&words[1..]).current_dir("/");
-    let output = Subprocess::new(command, service::SETUP_TIMEOUT).run().map_err(|error| format!("`{line}` {error}"))?;
-    Ok(String::from_utf8_lossy(&output).trim().to_owned())
+    match Command::new(words[0]).args(&words[1..]).current_dir("/").output() {
+        Ok(output) if output.status.success() => Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned()),
+        Ok(output) => Err(format!("`{line}` failed: {}", String::from_utf8_lossy(&output.stderr).trim())),
+        Err(error) => Err(format!("`{line}` cannot be run: {error}")),
+    }
 }
 
 /// Starts the engine, now and at boot, and points the units at it. Returns whether their settings have changed. The

@@ -6,7 +6,7 @@ use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::Path;
-use std::process::Stdio;
+use std::process::Command;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -17,7 +17,6 @@ use self::unit_state::await_state_change;
 pub use self::unit_state::health;
 use super::system::abstract_address;
 use crate::command::{CommandOutcome, CommandSpec, run};
-use crate::subprocess::Subprocess;
 
 mod journal;
 mod step_unit;
@@ -32,10 +31,6 @@ pub const REBOOT_COMMAND: &[&str] = &["systemctl", "reboot"];
 
 /// Timeout of `systemctl` calls that wait for no job.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout of a query for which systemd reads a unit from the disk.
-const LOAD_TIMEOUT: Duration = Duration::from_secs(60);
-/// Timeout of each command that sets the machine up. Some wait for the start of a service.
-pub(super) const SETUP_TIMEOUT: Duration = Duration::from_secs(900);
 /// Minimum timeout of a `systemctl` call, even if earlier calls have used up the time until the deadline.
 const MIN_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -117,13 +112,13 @@ pub fn refusal(outcome: &CommandOutcome) -> Option<String> {
 ///
 /// If the service manager cannot load the service.
 pub fn check_unit(unit: &str) -> Result<(), String> {
-    let output = Subprocess::of("systemctl", &["show", "--property=LoadState", "--", unit], LOAD_TIMEOUT).run();
-    let output = output.map_err(|error| format!("systemd cannot be asked: 'systemctl' {error}"))?;
-    let state = String::from_utf8_lossy(&output);
+    let outcome = Command::new("systemctl").args(["show", "--property=LoadState", "--", unit]).output();
+    let output = outcome.map_err(|error| format!("'systemctl' cannot be run: {error}"))?;
+    let state = String::from_utf8_lossy(&output.stdout);
     match state.lines().find_map(|line| line.strip_prefix("LoadState=")) {
         Some("loaded") => Ok(()),
         Some(state) => Err(format!("systemd says that {unit} is {state}")),
-        None => Err(format!("systemd cannot be asked: it reports no state of {unit}")),
+        None => Err(format!("systemd cannot be asked: {}", String::from_utf8_lossy(&output.stderr).trim())),
     }
 }
 
@@ -150,7 +145,7 @@ pub fn full_name(text: &str) -> Result<String, String> {
 }
 
 fn systemctl(arguments: &[&str]) -> bool {
-    Subprocess::of("systemctl", arguments, SETUP_TIMEOUT).stderr(Stdio::inherit()).run().is_ok()
+    Command::new("systemctl").args(arguments).status().is_ok_and(|status| status.success())
 }
 
 /// Whether a systemd unit runs, and starts at boot.

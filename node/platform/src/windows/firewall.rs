@@ -6,7 +6,6 @@ use std::net::SocketAddr;
 use std::os::windows::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use updraft_platform_windows::FirewallRule;
 use windows_registry::LOCAL_MACHINE;
@@ -15,10 +14,7 @@ use super::entry_point::is_service;
 use super::machine::service_data_dir;
 use super::process::own_executable;
 use super::service::NAME;
-use crate::subprocess::Subprocess;
 
-/// Timeout of a change of the rules, for which the start of the node waits.
-const NETSH_TIMEOUT: Duration = Duration::from_secs(60);
 /// Registry key with the local rules. The output of `netsh` cannot be parsed, because it is translated.
 const RULES_KEY: &str = r"SYSTEM\CurrentControlSet\Services\SharedAccess\Parameters\FirewallPolicy\FirewallRules";
 
@@ -33,8 +29,8 @@ fn netsh(arguments: &str) -> io::Result<()> {
     let mut command = Command::new("netsh");
     command.args(["advfirewall", "firewall"]).raw_arg(arguments);
     // Reading its output through a pipe would block until all its children have exited, too.
-    let process = Subprocess::new(command, NETSH_TIMEOUT).stdout(Stdio::null()).stderr(Stdio::null());
-    process.run().map(drop).map_err(|error| io::Error::other(format!("`netsh {arguments}` {error}")))
+    let status = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).status()?;
+    if status.success() { Ok(()) } else { Err(io::Error::other(format!("netsh {arguments}: {status}"))) }
 }
 
 /// Makes the firewall allow exactly the listeners of this node, if it runs as the service.

@@ -1,5 +1,4 @@
-//! Tests of making a release from images in each format. `tests/system/containers` covers Compose itself and
-//! registries.
+//! Tests of making a release from images in each format. `tests/containers` covers Compose itself and registries.
 
 use std::fs;
 

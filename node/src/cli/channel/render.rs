@@ -1,7 +1,7 @@
 //! Channels and their changes as text.
 
 use updraft_api::channels::{ChannelChangeView, ChannelRow, ChannelsView};
-use updraft_daemon::runtime::startup::open::wall_clock;
+use updraft_daemon::legacy;
 use updraft_engine::fleet::controller::{FAILED_EVERYWHERE, OfferCondition};
 use updraft_engine::fleet::impact::{AffectedMachines, MachineEffect};
 use updraft_engine::fleet::rollout_summary::{ChannelHealth, OfferSummary, StageState};
@@ -56,6 +56,7 @@ fn effect_text(effect: MachineEffect, group: &AffectedMachines) -> String {
         MachineEffect::Held => "cannot roll back before `updraft unhold` there",
         MachineEffect::NoBuild => "cannot roll back: no remaining release has a build for the platform",
         MachineEffect::Irreversible => "cannot roll back: an irreversible release has been started there",
+        MachineEffect::TooOld => legacy::SELECTOR_EFFECT,
     };
     let more = if group.machines > group.names.len() as u64 { ", ..." } else { "" };
     format!("{} ({}{more}) {text}", machines(group.machines), group.names.join(", "))
@@ -134,7 +135,7 @@ fn render_details(row: &ChannelRow, painter: Painter) -> String {
         format!("{version} waits for approval: updraft channel promote {} {version} --to {}", row.product, row.channel)
     }));
     lines.extend(progress.last_known_good.as_ref().map(|version| format!("last known good release: {version}")));
-    let target = policy.rollback_target(wall_clock()).filter(|to| progress.last_known_good.as_ref() != Some(to));
+    let target = policy.rollback_target(super::wall_clock()).filter(|to| progress.last_known_good.as_ref() != Some(to));
     lines.extend(target.map(|version| format!("a rollback goes to {version}")));
     lines.extend(policy.plan.as_ref().map(|plan| format!("plan for every release: {plan}")));
     lines.extend(progress.clock_reason.as_ref().map(|reason| format!("stages open by the clock, because {reason}")));

@@ -8,21 +8,21 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use semver::Version;
 use serde::Serialize;
-use updraft_api::channels::ChannelRow;
+use serde_json::Value;
+use updraft_api::channels::{ChannelRow, ChannelsView};
+use updraft_api::client::{ApiClient, decode};
 use updraft_api::fleet::{
     FleetNode, FleetOrder, FleetProduct, FleetRequest, FleetView, GateName, MAX_LISTED_NODES, MachineState,
 };
-use updraft_api::messages::PublishRequest;
-use updraft_api::requests::ChannelsRequest;
+use updraft_api::messages::{ApiRequest, PublishRequest};
 use updraft_api::views::Schema;
 use updraft_engine::fleet::rollout_summary::{OfferSummary, StageState};
 use updraft_protocol::names::{Channel, Product, parse_version};
 use updraft_protocol::units::parse_duration;
 
 use super::{ChannelSpec, parse_percent, parse_spec};
-use crate::cli::api::Client;
 use crate::cli::output::printable;
-use crate::cli::{CommandError, ExitCode, Output, fleet};
+use crate::cli::{CommandError, ExitCode, GlobalArgs, Output, fleet};
 
 pub(in crate::cli) const DEFAULT_TIMEOUT: &str = "30m";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -30,6 +30,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of machines in the report of a failure.
 const MAX_REPORTED_MACHINES: usize = 5;
+
+/// Sends one request to the seed, and returns its response.
+pub(in crate::cli) type SeedApi<'a> = dyn FnMut(ApiRequest) -> Result<Value, CommandError> + 'a;
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct WaitArgs {
@@ -85,6 +88,14 @@ struct WaitView {
     text: String,
     /// Some of the machines that have failed or, after a timeout, that are not done.
     machines: Vec<FleetNode>,
+}
+
+/// The API of the seed of `--join`, or of the local node.
+pub(in crate::cli) fn seed_api(global: &GlobalArgs) -> impl FnMut(ApiRequest) -> Result<Value, CommandError> {
+    move |request| match &global.seed {
+        Some(seed) => Ok(seed.call(&request)?),
+        None => Ok(ApiClient::connect(&global.data_dir()?)?.send(&request)?.finish()?),
+    }
 }
 
 impl RolloutCounts {
@@ -168,14 +179,14 @@ impl WaitArgs {
     }
 
     /// Requests the machines that follow the channel and have the label.
-    fn machines(&self, seed: &Client, request: FleetRequest) -> Result<FleetView, CommandError> {
+    fn machines(&self, seed: &mut SeedApi<'_>, request: FleetRequest) -> Result<FleetView, CommandError> {
         let product = Some(self.target.product.clone());
         let channel = Some(self.channel());
-        seed.poll(FleetRequest { product, channel, label: self.label.clone(), ..request })
+        Ok(decode(seed(ApiRequest::Fleet(FleetRequest { product, channel, label: self.label.clone(), ..request }))?)?)
     }
 
     /// Counts the machines one by one, because the seed's counters know no labels.
-    fn count_labelled(&self, seed: &Client) -> Result<RolloutCounts, CommandError> {
+    fn count_labelled(&self, seed: &mut SeedApi<'_>) -> Result<RolloutCounts, CommandError> {
         let mut counts = RolloutCounts::default();
         let mut offset = 0_u32;
         loop {
@@ -191,12 +202,12 @@ impl WaitArgs {
     }
 
     /// Polls the seed once. The result is `TimedOut` while the rollout goes on.
-    fn poll(&self, seed: &Client, waited: Duration) -> Result<WaitView, CommandError> {
+    fn poll(&self, seed: &mut SeedApi<'_>, waited: Duration) -> Result<WaitView, CommandError> {
         let product = self.target.product.clone();
         let channel = self.channel();
         let version = self.version.clone();
-        let request = ChannelsRequest { product: Some(product.clone()), channel: Some(channel.clone()) };
-        let rows = seed.poll(request)?.channels;
+        let request = ApiRequest::Channels { product: Some(product.clone()), channel: Some(channel.clone()) };
+        let rows = decode::<ChannelsView>(seed(request)?)?.channels;
         let Some(row) = rows.iter().find(|row| row.outcomes.is_some() && row.progress.is_some()) else {
             return Err(CommandError::error("this node does not know the results of the rollout")
                 .with_hint("ask the seed; if it was just updated, restart it"));
@@ -234,7 +245,11 @@ impl WaitArgs {
 }
 
 /// Follows a rollout until it has a result, and prints a line whenever its state changes.
-pub(in crate::cli) fn follow(args: &WaitArgs, seed: &Client, output: &mut Output) -> Result<ExitCode, CommandError> {
+pub(in crate::cli) fn follow(
+    args: &WaitArgs,
+    seed: &mut SeedApi<'_>,
+    output: &mut Output,
+) -> Result<ExitCode, CommandError> {
     let began = Instant::now();
     let mut shown = String::new();
     let mut view = loop {

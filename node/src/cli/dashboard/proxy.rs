@@ -4,14 +4,26 @@
 //! and never on a port.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
+use axum::Router;
 use axum::http::{HeaderMap, HeaderName};
 use clap::Args;
+use tokio_util::sync::CancellationToken;
+use updraft_http::connections::ConnectionTable;
 use updraft_platform::access;
 use updraft_platform::local::ControlListener;
+use updraft_platform::tasks::spawn;
 use url::{Position, Url};
 
+use super::auth::AuthFailure;
 use crate::cli::CommandError;
+
+/// Maximum number of connections from the proxy. At the limit, a new one evicts the one that was idle the longest.
+const MAX_CONNECTIONS: usize = 256;
+
+/// Wait after a failed accept, so that a lack of descriptors does not become a busy loop.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, Args)]
 #[group(requires_all = ["public_url", "user_header", "socket"], conflicts_with = "port")]
@@ -41,10 +53,10 @@ impl SignOnProxy {
     }
 
     /// The user of a request. Of two headers, one would be the browser's own.
-    pub(super) fn user(&self, headers: &HeaderMap) -> Option<String> {
+    pub(super) fn user(&self, headers: &HeaderMap) -> Result<String, AuthFailure> {
         match headers.get_all(&self.user_header).iter().collect::<Vec<_>>()[..] {
-            [user] if !user.is_empty() => Some(String::from_utf8_lossy(user.as_bytes()).into_owned()),
-            _ => None,
+            [user] if !user.is_empty() => Ok(String::from_utf8_lossy(user.as_bytes()).into_owned()),
+            _ => Err(AuthFailure::NoProxyUser),
         }
     }
 
@@ -56,5 +68,21 @@ impl SignOnProxy {
                 access::explain(&self.socket, &error)
             ))
         })
+    }
+}
+
+/// Serves `routes` to the proxy, until the future is dropped.
+pub(super) async fn serve(listener: &mut ControlListener, routes: Router) {
+    let slots = ConnectionTable::new(MAX_CONNECTIONS);
+    loop {
+        match listener.accept().await {
+            Ok(stream) => drop(spawn(updraft_gateway::serve_connection(
+                stream,
+                slots.add(None),
+                routes.clone(),
+                CancellationToken::new(),
+            ))),
+            Err(_) => tokio::time::sleep(ACCEPT_BACKOFF).await,
+        }
     }
 }

@@ -1,5 +1,6 @@
 //! The dashboard's HTTP server. Each request passes the checks of [`DashboardAuth`] before anything else happens.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -12,10 +13,11 @@ use axum::response::{IntoResponse as _, Response};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::sync::Mutex;
-use updraft_api::operations::ApiRequest;
-use updraft_api::permission::Permission;
+use updraft_api::client::ApiClient;
+use updraft_api::messages::ApiRequest as NodeRequest;
 use updraft_api::routes::decode;
 use updraft_daemon::doctor::{self, DoctorFinding};
+use updraft_engine::publish::policy::ChannelChange;
 use updraft_gateway::{error_response, json};
 use updraft_platform::tasks::blocking;
 
@@ -23,7 +25,6 @@ use super::super::CommandError;
 use super::auth::{AuthFailure, DashboardAuth};
 use super::page::FILES;
 use super::proxy::SignOnProxy;
-use crate::cli::api::Client;
 
 /// Maximum size of a request body, which holds a login code or the reason for a pause.
 const MAX_BODY_BYTES: usize = 4_096;
@@ -40,7 +41,10 @@ pub(super) struct DashboardState {
     pub(super) auth: DashboardAuth,
     /// The proxy that signs users on, in place of login codes.
     pub(super) proxy: Option<SignOnProxy>,
-    pub(super) client: Client,
+    /// The seed of `--join`, which gets the requests in place of a local node.
+    pub(super) seed: Option<Arc<crate::cli::remote::RemoteSeed>>,
+    /// The node's data directory.
+    pub(super) data_dir: PathBuf,
     /// Whether the dashboard may pause, resume, advance and roll back channels.
     pub(super) may_change: bool,
     /// The node's recent responses, as (request target, time, response). The mutex also makes the dashboard send one
@@ -121,8 +125,7 @@ impl DashboardState {
         // An oversized body is treated like an empty one.
         let body = to_bytes(body, MAX_BODY_BYTES).await.unwrap_or_default();
         DashboardAuth::check_origin(&head.method, path, &head.headers, self.proxy.as_ref())?;
-        let user =
-            self.proxy.as_ref().map(|proxy| proxy.user(&head.headers).ok_or(AuthFailure::NoProxyUser)).transpose()?;
+        let user = self.proxy.as_ref().map(|proxy| proxy.user(&head.headers)).transpose()?;
         if let Some((_, kind, text)) = FILES.iter().find(|(name, ..)| *name == path) {
             return Ok(([(header::CONTENT_TYPE, *kind)], *text).into_response());
         }
@@ -147,17 +150,31 @@ impl DashboardState {
     }
 
     /// Whether the page may send this request to the node.
-    fn permits(&self, request: &ApiRequest) -> bool {
-        match request.permission() {
-            Permission::Watch => true,
-            Permission::Rollout(..) => self.may_change,
-            Permission::Promote(..) | Permission::Admin => false,
+    fn permits(&self, request: &NodeRequest) -> bool {
+        match request {
+            NodeRequest::Status { .. }
+            | NodeRequest::Channels { .. }
+            | NodeRequest::Releases { .. }
+            | NodeRequest::History { .. }
+            | NodeRequest::Fleet(_) => true,
+            NodeRequest::ChangeChannel(request) => {
+                // Only the command line can roll back further than the last known good release.
+                let is_rollout = matches!(
+                    request.change,
+                    ChannelChange::Pause { .. }
+                        | ChannelChange::Resume { .. }
+                        | ChannelChange::Advance { .. }
+                        | ChannelChange::Rollback { to: None }
+                );
+                self.may_change && is_rollout
+            }
+            _ => false,
         }
     }
 
     /// Forwards a request to the node. Responses to queries are cached for all viewers.
-    async fn forward(&self, target: &str, request: ApiRequest, user: Option<String>) -> Response {
-        if request.route().method != Method::GET {
+    async fn forward(&self, target: &str, request: NodeRequest, user: Option<String>) -> Response {
+        if matches!(request, NodeRequest::ChangeChannel(_)) {
             // Signing may take long. Viewers do not wait for it.
             let value = self.call_node(request, user).await;
             self.cache.lock().await.clear();
@@ -178,17 +195,21 @@ impl DashboardState {
         }
     }
 
-    async fn call_node(&self, request: ApiRequest, proxy_user: Option<String>) -> Result<Value, CommandError> {
-        let client = self.client.clone();
-        blocking(move || client.forward(&request, proxy_user)).await
+    async fn call_node(&self, request: NodeRequest, proxy_user: Option<String>) -> Result<Value, CommandError> {
+        let data_dir = self.data_dir.clone();
+        let seed = self.seed.clone();
+        blocking(move || match seed {
+            Some(seed) => Ok(seed.call(&request)?),
+            None => Ok(ApiClient::connect(&data_dir)?.for_proxy_user(proxy_user).send(&request)?.finish()?),
+        })
+        .await
     }
 
     async fn diagnose(&self) -> Response {
-        let findings = match self.client.clone() {
-            Client::Local(data_dir) => blocking(move || doctor::examine(&data_dir)).await.findings,
-            // The directory of a remote seed cannot be examined. Its status has the conditions.
-            Client::Remote(_) => Vec::new(),
-        };
+        let data_dir = self.data_dir.clone();
+        // The directory of a remote seed cannot be examined. Its status has the warnings.
+        let findings =
+            if self.seed.is_some() { Vec::new() } else { blocking(move || doctor::examine(&data_dir)).await.findings };
         json(StatusCode::OK, &DoctorResponse { findings, may_change: self.may_change })
     }
 

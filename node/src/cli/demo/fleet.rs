@@ -8,10 +8,11 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use serde::de::DeserializeOwned;
 use tokio::process::{Child, Command};
 use tokio::time::sleep;
 use updraft_api::client::ApiClient;
-use updraft_api::operations::Operation;
+use updraft_api::messages::ApiRequest;
 use updraft_platform::process::ProcessGroup;
 use updraft_platform::tasks::blocking;
 
@@ -96,17 +97,17 @@ impl DemoFleet {
     }
 
     /// Sends `request` to the node `name` repeatedly, until `extract` returns a value for the response.
-    pub(super) async fn poll<O: Operation, T>(
+    pub(super) async fn poll<R: DeserializeOwned + Send + 'static, T>(
         &mut self,
         name: &str,
-        request: &O,
-        extract: impl Fn(O::Response) -> Option<T>,
+        request: &ApiRequest,
+        extract: impl Fn(R) -> Option<T>,
     ) -> Result<T, CommandError> {
         let began = Instant::now();
         loop {
             let data_dir = self.directory.join(name);
             let request = request.clone();
-            let response = blocking(move || ApiClient::connect(&data_dir)?.call(request));
+            let response = blocking(move || ApiClient::connect(&data_dir)?.send(&request)?.finish::<R>());
             // A node that has just started does not respond yet.
             if let Some(found) = response.await.ok().and_then(&extract) {
                 return Ok(found);

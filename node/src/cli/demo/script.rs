@@ -7,7 +7,7 @@ use std::time::Instant;
 use serde_json::json;
 use updraft_api::channels::ChannelsView;
 use updraft_api::fleet::{FleetRequest, FleetView};
-use updraft_api::requests::{ChannelsRequest, StatusRequest};
+use updraft_api::messages::ApiRequest;
 use updraft_api::views::{InstallState, StatusView};
 use updraft_protocol::units::bytes;
 
@@ -27,7 +27,7 @@ const STEPS: [&str; 5] = [
 /// Names of the demo's machines. The first is the canary, with the label `ring=first`.
 const MACHINES: [&str; 4] = ["machine-1", "machine-2", "machine-3", "machine-4"];
 const ANY_PORT: &str = "/ip4/127.0.0.1/tcp/0";
-const STATUS: StatusRequest = StatusRequest { explain: false };
+const STATUS: ApiRequest = ApiRequest::Status { explain: false };
 
 /// Size of the part of the demo's software that stays the same in an update. The software is incompressible random
 /// bytes.
@@ -174,11 +174,11 @@ impl DemoScript<'_> {
             "1.2.0 does not start there, and {version} runs again after {:.1} s.",
             published.elapsed().as_secs_f64()
         ))?;
-        let channels = ChannelsRequest { product: None, channel: None };
+        let channels = ApiRequest::Channels { product: None, channel: None };
         let reason = |view: ChannelsView| view.channels.into_iter().next()?.policy.offers.pop()?.halt_reason;
         let reason = self.fleet.poll(SEED, &channels, reason).await?;
         self.print(format_args!("The seed halts the rollout before others get it: {reason}."))?;
-        let failures = FleetRequest { limit: 1, outdated: true, ..FleetRequest::default() };
+        let failures = ApiRequest::Fleet(FleetRequest { limit: 1, outdated: true, ..FleetRequest::default() });
         let error = |view: FleetView| {
             let failed = view.nodes.into_iter().next()?.products.pop()?.results.pop()?;
             Some(failed.output.as_str().lines().last()?.to_owned())

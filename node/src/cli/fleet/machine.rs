@@ -3,15 +3,14 @@
 use clap::{Args, Subcommand};
 use updraft_api::fleet::FleetView;
 use updraft_api::members::AdmitRequest;
-use updraft_api::operations::Operation;
-use updraft_api::register::{AdmitView, MachineChange};
-use updraft_api::requests::{ChangeMachineRequest, EndTurnRequest, ForgetNodeRequest};
+use updraft_api::messages::ApiRequest;
+use updraft_api::register::{AdmitView, MachineChange, MachineChangeView};
 use updraft_protocol::members::Refusal;
 use updraft_protocol::node_status::{InvalidLabel, Label};
 
 use crate::cli::output::{Painter, printable};
 use crate::cli::table::{Cell, Table};
-use crate::cli::{CommandError, ExitCode, GlobalArgs, Output};
+use crate::cli::{CommandError, ExitCode, GlobalArgs, Output, api};
 
 #[derive(Debug, Args)]
 pub(crate) struct MachineName {
@@ -77,11 +76,11 @@ pub(super) fn run(
         MachineCommand::Admit(request) => return admit(request, global, output),
         MachineCommand::Forget(MachineName { node }) => {
             let done = "is no longer listed; to deny it access, use `updraft revoke`";
-            return unlist(node, ForgetNodeRequest { node: node.clone() }, done, global, output);
+            return unlist(node, &ApiRequest::ForgetNode { node: node.clone() }, done, global, output);
         }
         MachineCommand::EndTurn(MachineName { node }) => {
             let done = "no longer counts as unavailable: the rolling update continues";
-            return unlist(node, EndTurnRequest { node: node.clone() }, done, global, output);
+            return unlist(node, &ApiRequest::EndTurn { node: node.clone() }, done, global, output);
         }
         MachineCommand::Label { machine, labels } => {
             (machine, MachineChange::Label(labels.iter().cloned().collect()), "is labelled")
@@ -93,7 +92,8 @@ pub(super) fn run(
         }
         MachineCommand::Rename { machine, name } => (machine, MachineChange::Rename(name.clone()), "is renamed"),
     };
-    let view = global.client()?.call(ChangeMachineRequest { node: node.clone(), change }, output)?;
+    let view: MachineChangeView =
+        api::call_seed(global, &ApiRequest::ChangeMachine { node: node.clone(), change }, output)?;
     output.print(&view, |_, _| format!("{} {done}\n", printable(node)))?;
     if !view.connected && !matches!(command, MachineCommand::Rename { .. }) {
         output.note(
@@ -105,18 +105,18 @@ pub(super) fn run(
 
 fn unlist(
     node: &str,
-    request: impl Operation<Response = FleetView>,
+    request: &ApiRequest,
     done: &str,
     global: &GlobalArgs,
     output: &mut Output,
 ) -> Result<ExitCode, CommandError> {
-    let view = global.client()?.call(request, output)?;
+    let view: FleetView = api::call_seed(global, request, output)?;
     output.print(&view, |_, _| format!("{} {done}\n", printable(node)))?;
     Ok(ExitCode::Ok)
 }
 
 fn admit(request: &AdmitRequest, global: &GlobalArgs, output: &mut Output) -> Result<ExitCode, CommandError> {
-    let view = global.client()?.call(request.clone(), output)?;
+    let view: AdmitView = api::call_seed_or_start(global, ApiRequest::Admit(request.clone()), output)?.view;
     output.print(&view, render_waiting)?;
     if !view.admitted.is_empty() {
         output.note(format_args!(

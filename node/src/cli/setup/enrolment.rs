@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use updraft_api::requests::StatusRequest;
+use updraft_api::messages::ApiRequest;
 use updraft_api::views::{Refusal, StatusView};
 use updraft_daemon::runtime::api::views::refusal_text;
 
@@ -40,7 +40,7 @@ pub(super) fn wait(data_dir: &Path, output: &mut Output) -> Result<(), CommandEr
     let deadline = Instant::now() + ENROLMENT_TIMEOUT;
     loop {
         // A node that updates itself is gone for a moment.
-        let status = api::Client::Local(data_dir.to_owned()).call(StatusRequest { explain: false }, output);
+        let status = api::call::<StatusView>(data_dir, &ApiRequest::Status { explain: false }, output);
         match status.as_ref().map_or(EnrolmentState::Pending, state_of) {
             EnrolmentState::Admitted => return Ok(()),
             EnrolmentState::Offline => {

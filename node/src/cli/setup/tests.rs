@@ -37,7 +37,7 @@ fn a_new_machine_trusts_loopback_only_if_that_is_set() {
         let data_dir = Some(scratch.path().to_owned());
         let flags = ConfigLayer { data_dir, role: Some(NodeRole::Seed), ..ConfigLayer::default() };
         let text = merged_text(&load(flags, has_run).expect("valid")).expect("no conflict");
-        EffectiveConfig::from_text(scratch.path(), &text).expect("valid").config.startup.trust_loopback
+        EffectiveConfig::from_text(scratch.path(), &text).expect("valid").config.trust_loopback
     };
     let behind_proxy = "public_url = \"https://updates.example.org\"\n";
     assert!(!trusts("", false) && trusts("", true));

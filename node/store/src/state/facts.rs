@@ -1,6 +1,7 @@
 //! The key-value table `facts`: small amounts of state, as JSON values.
 
 use std::collections::BTreeMap;
+use std::str::FromStr;
 
 use rusqlite::{Connection, OptionalExtension as _};
 use serde::Serialize;
@@ -8,10 +9,16 @@ use serde::de::DeserializeOwned;
 use updraft_engine::install::{Builds, SubscriptionSpec};
 use updraft_engine::io::{MembershipRecord, TurnRecord};
 use updraft_protocol::digest::Digest;
+use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::peer::PeerId;
 
-use super::keys::{Key, MEMBERSHIP, REPOSITORY, RowId, SUBSCRIPTIONS, TURNS, Table};
 use super::{StateDb, StateError, from_json, to_json};
+
+const MEMBERSHIP: &str = "membership";
+const REPOSITORY: &str = "repository";
+const SUBSCRIPTIONS: &str = "subscriptions";
+/// Database key prefix of the machines' turns in a rolling update.
+const TURN: &str = "turn ";
 
 impl StateDb {
     /// Stores a fact (an entry of the database's key-value table): `value` under `key`.
@@ -19,12 +26,12 @@ impl StateDb {
     /// # Errors
     ///
     /// [`StateError::Database`] if the write fails.
-    pub fn put_fact<T: Serialize>(&self, key: &Key<T>, value: &T) -> Result<(), StateError> {
-        self.put_text(&key.encode(), &to_json(value))
+    pub fn put_fact<T: Serialize + ?Sized>(&self, key: &str, value: &T) -> Result<(), StateError> {
+        self.put_text(key, &to_json(value))
     }
 
-    pub(super) fn put_text(&self, key: &str, text: &str) -> Result<(), StateError> {
-        self.write(|transaction| upsert(transaction, key, text))
+    fn put_text(&self, key: &str, text: &str) -> Result<(), StateError> {
+        self.write(|transaction| put(transaction, key, text))
     }
 
     /// Loads the fact (an entry of the database's key-value table) stored under `key`; `None` if there is none.
@@ -32,8 +39,8 @@ impl StateDb {
     /// # Errors
     ///
     /// If the database cannot be read.
-    pub fn fact<T: DeserializeOwned>(&self, key: &Key<T>) -> Result<Option<T>, StateError> {
-        Ok(self.text(&key.encode())?.map(|text| from_json(&text)).transpose()?)
+    pub fn fact<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, StateError> {
+        Ok(self.text(key)?.map(|text| from_json(&text)).transpose()?)
     }
 
     fn text(&self, key: &str) -> Result<Option<String>, StateError> {
@@ -44,23 +51,21 @@ impl StateDb {
     /// `T::default()`.
     pub(super) fn update_fact<T: Default + Serialize + DeserializeOwned>(
         &self,
-        key: &Key<T>,
+        key: &str,
         modify: impl FnOnce(&mut T),
     ) -> Result<(), StateError> {
         self.write(|transaction| update(transaction, key, modify))
     }
 
-    pub(super) fn remove_fact<T>(&self, key: &Key<T>) -> Result<(), StateError> {
+    pub(super) fn remove_fact(&self, key: &str) -> Result<(), StateError> {
         self.write(|transaction| remove(transaction, key))
     }
 
-    /// Returns the rows of `table`. Unreadable rows are skipped.
-    pub(super) fn facts<K: RowId + ?Sized, T: DeserializeOwned>(
-        &self,
-        table: &Table<K, T>,
-    ) -> Result<Vec<(K::Owned, T)>, StateError> {
-        let read = |(row, value): &(String, String)| Some((K::decode(row)?, from_json(value).ok()?));
-        Ok(self.texts(table.prefix())?.iter().filter_map(read).collect())
+    /// Returns the facts (entries of the key-value table) whose keys begin with `prefix`. The keys are returned without
+    /// the prefix. Unreadable entries are skipped.
+    pub(super) fn facts<K: FromStr, T: DeserializeOwned>(&self, prefix: &str) -> Result<Vec<(K, T)>, StateError> {
+        let read = |(key, value): &(String, String)| Some((key.parse().ok()?, from_json(value).ok()?));
+        Ok(self.texts(prefix)?.iter().filter_map(read).collect())
     }
 
     fn texts(&self, prefix: &str) -> Result<Vec<(String, String)>, StateError> {
@@ -76,7 +81,7 @@ impl StateDb {
     ///
     /// If the database cannot be written.
     pub fn put_repository(&self, id: &Digest, ticket: Option<&str>) -> Result<(), StateError> {
-        self.put_fact(&REPOSITORY, &(*id, ticket.map(str::to_owned)))
+        self.put_fact(REPOSITORY, &(id, ticket))
     }
 
     /// Loads the repository id and ticket stored by [`Self::put_repository`]. Returns `None` if the node follows no
@@ -86,7 +91,7 @@ impl StateDb {
     ///
     /// If the database cannot be read.
     pub fn repository(&self) -> Result<Option<(Digest, Option<String>)>, StateError> {
-        self.fact(&REPOSITORY)
+        self.fact(REPOSITORY)
     }
 
     /// Replaces this node's stored grant and revocations.
@@ -95,14 +100,14 @@ impl StateDb {
     ///
     /// If the database cannot be written.
     pub fn put_membership(&self, membership: &MembershipRecord) -> Result<(), StateError> {
-        self.put_fact(&MEMBERSHIP, membership)
+        self.put_fact(MEMBERSHIP, membership)
     }
 
     /// # Errors
     ///
     /// If the database cannot be read.
     pub fn membership(&self) -> Result<MembershipRecord, StateError> {
-        Ok(self.fact(&MEMBERSHIP)?.unwrap_or_default())
+        Ok(self.fact(MEMBERSHIP)?.unwrap_or_default())
     }
 
     /// Stores a machine's turn in a rolling update. A `turn` of `None` removes the stored turn.
@@ -111,7 +116,7 @@ impl StateDb {
     ///
     /// If the database cannot be written.
     pub fn put_turn(&self, peer: &PeerId, turn: Option<&TurnRecord>) -> Result<(), StateError> {
-        let key = TURNS.key(peer);
+        let key = format!("{TURN}{peer}");
         turn.map_or_else(|| self.remove_fact(&key), |turn| self.put_fact(&key, turn))
     }
 
@@ -119,7 +124,7 @@ impl StateDb {
     ///
     /// If the database cannot be read.
     pub fn turns(&self) -> Result<BTreeMap<PeerId, TurnRecord>, StateError> {
-        Ok(self.facts(&TURNS)?.into_iter().collect())
+        Ok(self.facts(TURN)?.into_iter().collect())
     }
 
     /// Replaces the stored list of products that this node installs and mirrors.
@@ -128,16 +133,15 @@ impl StateDb {
     ///
     /// If the database cannot be written.
     pub fn put_subscriptions(&self, specs: &[SubscriptionSpec]) -> Result<(), StateError> {
-        let specs: Vec<_> =
-            specs.iter().map(|spec| (spec.product.clone(), spec.channel.clone(), spec.directory.clone())).collect();
-        self.put_fact(&SUBSCRIPTIONS, &specs)
+        let specs: Vec<_> = specs.iter().map(|spec| (&spec.product, &spec.channel, &spec.directory)).collect();
+        self.put_fact(SUBSCRIPTIONS, &specs)
     }
 
     /// # Errors
     ///
     /// If the database cannot be read.
     pub fn subscriptions(&self) -> Result<Vec<SubscriptionSpec>, StateError> {
-        let specs = self.fact(&SUBSCRIPTIONS)?;
+        let specs: Option<Vec<(Product, Channel, Option<String>)>> = self.fact(SUBSCRIPTIONS)?;
         let spec =
             |(product, channel, directory)| SubscriptionSpec { product, channel, directory, builds: Builds::Own };
         Ok(specs.unwrap_or_default().into_iter().map(spec).collect())
@@ -152,26 +156,22 @@ fn get(connection: &Connection, key: &str) -> rusqlite::Result<Option<String>> {
 }
 
 /// Stores `value` under `key`. An unchanged value is not written again, so storing it succeeds even on a full disk.
-fn upsert(connection: &Connection, key: &str, value: &str) -> rusqlite::Result<()> {
+pub(super) fn put(connection: &Connection, key: &str, value: &str) -> rusqlite::Result<()> {
     let statement = "INSERT INTO facts (key, value) VALUES (?1, ?2)
                      ON CONFLICT (key) DO UPDATE SET value = excluded.value WHERE value <> excluded.value";
     connection.prepare_cached(statement)?.execute([key, value]).map(drop)
 }
 
-pub(super) fn put<T: Serialize>(connection: &Connection, key: &Key<T>, value: &T) -> rusqlite::Result<()> {
-    upsert(connection, &key.encode(), &to_json(value))
-}
-
 pub(super) fn update<T: Default + Serialize + DeserializeOwned>(
     connection: &Connection,
-    key: &Key<T>,
+    key: &str,
     change: impl FnOnce(&mut T),
 ) -> rusqlite::Result<()> {
-    let mut value: T = get(connection, &key.encode())?.map(|text| from_json(&text)).transpose()?.unwrap_or_default();
+    let mut value: T = get(connection, key)?.map(|text| from_json(&text)).transpose()?.unwrap_or_default();
     change(&mut value);
-    put(connection, key, &value)
+    put(connection, key, &to_json(&value))
 }
 
-pub(super) fn remove<T>(connection: &Connection, key: &Key<T>) -> rusqlite::Result<()> {
-    connection.prepare_cached("DELETE FROM facts WHERE key = ?1")?.execute([key.encode()]).map(drop)
+pub(super) fn remove(connection: &Connection, key: &str) -> rusqlite::Result<()> {
+    connection.prepare_cached("DELETE FROM facts WHERE key = ?1")?.execute([key]).map(drop)
 }

@@ -4,22 +4,32 @@ use updraft_engine::io::{DeviceKey, DeviceRecord, NodeRecord, TicketRecord};
 use updraft_protocol::members::MachineOverrides;
 use updraft_protocol::peer::PeerId;
 
-use super::keys::{DEVICES, NODES, OVERRIDES, TICKETS};
-use super::{StateDb, StateError, facts};
+use super::{StateDb, StateError, facts, to_json};
+
+/// Database key prefixes of node records and of device records.
+const NODE: &str = "node ";
+const DEVICE: &str = "device ";
+/// Database key prefixes of the register. 0.1.0 rewrites a node record without the fields that it does not know.
+const TICKET: &str = "ticket ";
+const OVERRIDES: &str = "overrides ";
+
+fn device_key(device: &DeviceKey) -> String {
+    format!("{DEVICE}{}", to_json(device))
+}
 
 impl StateDb {
     /// # Errors
     ///
     /// If the database cannot be written.
     pub fn put_device(&self, device: &DeviceKey, record: &DeviceRecord) -> Result<(), StateError> {
-        self.put_fact(&DEVICES.key(device), record)
+        self.put_fact(&device_key(device), record)
     }
 
     /// # Errors
     ///
     /// If the database cannot be written.
     pub fn remove_device(&self, device: &DeviceKey) -> Result<(), StateError> {
-        self.remove_fact(&DEVICES.key(device))
+        self.remove_fact(&device_key(device))
     }
 
     /// Loads the records of all devices that update from this node. Records that this version of Updraft cannot read
@@ -29,10 +39,11 @@ impl StateDb {
     ///
     /// If the database cannot be read.
     pub fn devices(&self) -> Result<Vec<(DeviceKey, DeviceRecord)>, StateError> {
-        self.facts(&DEVICES)
+        let rows = self.facts::<String, DeviceRecord>(DEVICE)?.into_iter();
+        Ok(rows.filter_map(|(device, record)| Some((serde_json::from_str(&device).ok()?, record))).collect())
     }
 
-    /// Stores the `updated` node records and deletes the `removed` ones. Overrides stay, because machines keep them too.
+    /// Stores the `updated` node records and deletes the `removed` ones.
     ///
     /// # Errors
     ///
@@ -40,9 +51,10 @@ impl StateDb {
     pub fn put_nodes(&self, updated: &[(PeerId, NodeRecord)], removed: &[PeerId]) -> Result<(), StateError> {
         self.write(|transaction| {
             for (peer, node) in updated {
-                facts::put(transaction, &NODES.key(peer), node)?;
+                facts::put(transaction, &format!("{NODE}{peer}"), &to_json(node))?;
             }
-            removed.iter().try_for_each(|peer| facts::remove(transaction, &NODES.key(peer)))
+            let mut keys = removed.iter().flat_map(|peer| [format!("{NODE}{peer}"), format!("{OVERRIDES}{peer}")]);
+            keys.try_for_each(|key| facts::remove(transaction, &key))
         })
     }
 
@@ -51,7 +63,9 @@ impl StateDb {
     /// If the database cannot be written.
     pub fn put_tickets(&self, records: &[TicketRecord]) -> Result<(), StateError> {
         self.write(|transaction| {
-            records.iter().try_for_each(|record| facts::put(transaction, &TICKETS.key(&record.key()), record))
+            records
+                .iter()
+                .try_for_each(|record| facts::put(transaction, &format!("{TICKET}{}", record.key()), &to_json(record)))
         })
     }
 
@@ -59,7 +73,7 @@ impl StateDb {
     ///
     /// If the database cannot be read.
     pub fn tickets(&self) -> Result<Vec<TicketRecord>, StateError> {
-        Ok(self.facts(&TICKETS)?.into_iter().map(|(_, record)| record).collect())
+        Ok(self.facts::<u64, _>(TICKET)?.into_iter().map(|(_, record)| record).collect())
     }
 
     /// # Errors
@@ -67,7 +81,9 @@ impl StateDb {
     /// If the database cannot be written.
     pub fn put_overrides(&self, all: &[(PeerId, MachineOverrides)]) -> Result<(), StateError> {
         self.write(|transaction| {
-            all.iter().try_for_each(|(peer, overrides)| facts::put(transaction, &OVERRIDES.key(peer), overrides))
+            all.iter().try_for_each(|(peer, overrides)| {
+                facts::put(transaction, &format!("{OVERRIDES}{peer}"), &to_json(overrides))
+            })
         })
     }
 
@@ -75,7 +91,7 @@ impl StateDb {
     ///
     /// If the database cannot be read.
     pub fn overrides(&self) -> Result<Vec<(PeerId, MachineOverrides)>, StateError> {
-        self.facts(&OVERRIDES)
+        self.facts(OVERRIDES)
     }
 
     /// Loads the seed's records of all nodes in its fleet. Records that this version of Updraft cannot read are
@@ -85,7 +101,7 @@ impl StateDb {
     ///
     /// If the database cannot be read.
     pub fn nodes(&self) -> Result<Vec<(PeerId, NodeRecord)>, StateError> {
-        self.facts(&NODES)
+        self.facts(NODE)
     }
 }
 
@@ -131,17 +147,6 @@ mod tests {
         assert_eq!(state.devices().expect("read"), [(device.clone(), record)]);
         state.remove_device(&device).expect("written");
         assert_eq!(state.devices().expect("read"), []);
-    }
-
-    #[test]
-    fn overrides_outlast_the_record_of_their_machine() {
-        let directory = tempfile::tempdir().expect("a directory");
-        let state = StateDb::open(&directory.path().join("state.db")).expect("opens");
-        let peer = PeerId::from_bytes(&[1; 4]).expect("a valid length");
-        let overrides = [(peer.clone(), MachineOverrides::default())];
-        state.put_overrides(&overrides).expect("written");
-        state.put_nodes(&[], &[peer]).expect("written");
-        assert_eq!(state.overrides().expect("read"), overrides);
     }
 
     #[test]

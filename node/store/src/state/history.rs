@@ -21,22 +21,16 @@ impl StateDb {
         self.write(|transaction| append(transaction, event, by, at))
     }
 
-    /// Returns the last `limit` history entries, latest first. If `products` are given, only their entries count. With
+    /// Returns the last `limit` history entries, latest first. If `product` is given, only its entries count. With
     /// `audit`, only those that name an actor count.
     ///
     /// # Errors
     ///
     /// If the database cannot be read.
-    pub fn history(
-        &self,
-        limit: u32,
-        products: Option<&[Product]>,
-        audit: bool,
-    ) -> Result<Vec<HistoryRow>, StateError> {
-        let query = "SELECT entry FROM history \
-                     WHERE (?1 IS NULL OR entry ->> 'product' IN (SELECT value FROM json_each(?1))) \
+    pub fn history(&self, limit: u32, product: Option<&Product>, audit: bool) -> Result<Vec<HistoryRow>, StateError> {
+        let query = "SELECT entry FROM history WHERE (?1 IS NULL OR entry ->> 'product' = ?1) \
                      AND (NOT ?3 OR entry -> 'by' IS NOT NULL) ORDER BY id DESC LIMIT ?2";
-        self.rows(query, params![products.map(|products| to_json(&products)), limit, audit], |row| {
+        self.rows(query, params![product.map(Product::as_str), limit, audit], |row| {
             from_json(&row.get::<_, String>(0)?)
         })
     }

@@ -14,19 +14,31 @@ use updraft_protocol::digest::Digest;
 use updraft_protocol::names::Product;
 use updraft_protocol::time::UtcTime;
 
-use super::keys::{ASSIGNED, HOLDS, JOURNAL, Key, RELEASES, Table};
-use super::{StateDb, StateError, facts, history};
+use super::{StateDb, StateError, facts, history, to_json};
+
+/// Database key prefixes. The full key is the prefix followed by the path of an install directory.
+const JOURNAL: &str = "journal ";
+const RELEASES: &str = "releases ";
+const ASSIGNED: &str = "assigned ";
+/// Database key prefix of holds. Holds are stored by product, so that they survive a move of the product's install
+/// directory.
+const HOLDS: &str = "holds ";
 
 /// Maximum number of kept releases, and of quarantined artifacts, for one install directory. Bounds the size of the
 /// database row.
 const MAX_KEPT: usize = 1_000;
 
+/// The holds on a product: each a version (`None` for every version) and a reason.
+type HoldList = Vec<(Option<Version>, String)>;
+
 /// Builds the database key for an install directory. Fails unless the path is absolute and valid UTF-8.
-fn key<T>(table: &Table<Path, T>, directory: &Path) -> Result<Key<T>, StateError> {
-    if !directory.is_absolute() || directory.to_str().is_none() {
-        return Err(StateError::InvalidPath { path: directory.to_owned() });
-    }
-    Ok(table.key(directory))
+fn key(prefix: &str, directory: &Path) -> Result<String, StateError> {
+    let text = if directory.is_absolute() { directory.to_str() } else { None };
+    text.map(|text| format!("{prefix}{text}")).ok_or_else(|| StateError::InvalidPath { path: directory.to_owned() })
+}
+
+fn holds_key(product: &Product) -> String {
+    format!("{HOLDS}{product}")
 }
 
 /// The releases of an install directory.
@@ -73,10 +85,10 @@ impl StateDb {
     /// [`StateError::InvalidPath`] if the directory is not absolute, or [`StateError::Database`] if the write fails.
     pub fn journal(&self, entry: &JournalEntry, now: UtcTime) -> Result<(), StateError> {
         let directory = Path::new(&entry.directory);
-        let journal = key(&JOURNAL, directory)?;
-        let releases = key(&RELEASES, directory)?;
+        let journal = key(JOURNAL, directory)?;
+        let releases = key(RELEASES, directory)?;
         self.write(|transaction| {
-            facts::put(transaction, &journal, entry)?;
+            facts::put(transaction, &journal, &to_json(entry))?;
             let Some(outcome) = &entry.outcome else { return Ok(()) };
             facts::update(transaction, &releases, |releases: &mut DirectoryReleases| releases.apply(outcome))?;
             let kind = outcome.kind;
@@ -99,7 +111,7 @@ impl StateDb {
     ///
     /// Fails if `directory` is not an absolute UTF-8 path, or if the read fails.
     pub fn last_entry(&self, directory: &Path) -> Result<Option<JournalEntry>, StateError> {
-        let entry = self.fact(&key(&JOURNAL.read_as::<Value>(), directory)?)?;
+        let entry: Option<Value> = self.fact(&key(JOURNAL, directory)?)?;
         Ok(entry.and_then(|entry| serde_json::from_value(entry).ok()))
     }
 
@@ -114,7 +126,7 @@ impl StateDb {
         struct EntryProduct {
             product: Product,
         }
-        let found = self.facts(&JOURNAL.read_as::<EntryProduct>())?.into_iter();
+        let found = self.facts::<PathBuf, EntryProduct>(JOURNAL)?.into_iter();
         Ok(found.map(|(directory, entry)| (directory, entry.product)).collect())
     }
 
@@ -125,7 +137,7 @@ impl StateDb {
     ///
     /// Fails if `directory` is not an absolute UTF-8 path, or if the stored value cannot be read.
     pub fn releases(&self, directory: &Path) -> Result<DirectoryReleases, StateError> {
-        Ok(self.fact(&key(&RELEASES, directory)?)?.unwrap_or_default())
+        Ok(self.fact(&key(RELEASES, directory)?)?.unwrap_or_default())
     }
 
     /// Forgets the journal and the releases of `directory`.
@@ -134,8 +146,8 @@ impl StateDb {
     ///
     /// If the database cannot be written.
     pub fn forget_install(&self, directory: &Path) -> Result<(), StateError> {
-        let journal = key(&JOURNAL, directory)?;
-        let releases = key(&RELEASES, directory)?;
+        let journal = key(JOURNAL, directory)?;
+        let releases = key(RELEASES, directory)?;
         self.write(|transaction| {
             facts::remove(transaction, &journal)?;
             facts::remove(transaction, &releases)
@@ -148,14 +160,14 @@ impl StateDb {
     ///
     /// If the database cannot be written.
     pub fn put_assigned(&self, directory: &Path, product: &Product) -> Result<(), StateError> {
-        self.put_fact(&key(&ASSIGNED, directory)?, product)
+        self.put_fact(&key(ASSIGNED, directory)?, product)
     }
 
     /// # Errors
     ///
     /// If the database cannot be written.
     pub fn forget_assigned(&self, directory: &Path) -> Result<(), StateError> {
-        self.remove_fact(&key(&ASSIGNED, directory)?)
+        self.remove_fact(&key(ASSIGNED, directory)?)
     }
 
     /// The install directories of assigned products, each with its product.
@@ -164,7 +176,7 @@ impl StateDb {
     ///
     /// If the database cannot be read.
     pub fn assigned(&self) -> Result<Vec<(PathBuf, Product)>, StateError> {
-        self.facts(&ASSIGNED)
+        self.facts(ASSIGNED)
     }
 
     /// Stores a hold on `version` of `product`, or on every version if `version` is `None`. A repeated hold replaces
@@ -174,7 +186,7 @@ impl StateDb {
     ///
     /// If the database cannot be written.
     pub fn put_hold(&self, product: &Product, version: Option<&Version>, text: &str) -> Result<(), StateError> {
-        self.update_fact(&HOLDS.key(product), |holds| {
+        self.update_fact(&holds_key(product), |holds: &mut HoldList| {
             holds.retain(|(held, _)| held.as_ref() != version);
             holds.push((version.cloned(), text.to_owned()));
             holds.sort();
@@ -187,7 +199,7 @@ impl StateDb {
     ///
     /// If the database cannot be written.
     pub fn lift_hold(&self, product: &Product, version: Option<&Version>) -> Result<(), StateError> {
-        self.update_fact(&HOLDS.key(product), |holds| {
+        self.update_fact(&holds_key(product), |holds: &mut HoldList| {
             holds.retain(|(held, _)| version.is_some() && held.as_ref() != version);
         })
     }
@@ -198,6 +210,6 @@ impl StateDb {
     ///
     /// [`StateError::Database`] if the stored value cannot be read.
     pub fn holds(&self, product: &Product) -> Result<Vec<(Option<Version>, String)>, StateError> {
-        Ok(self.fact(&HOLDS.key(product))?.unwrap_or_default())
+        Ok(self.fact(&holds_key(product))?.unwrap_or_default())
     }
 }

@@ -3,13 +3,19 @@
 //! `seen_targets.entry` is the SHA-256 of the whole signed entry, not of the artifact alone: a manifest or a channel that
 //! changes is a change too.
 
+use std::collections::BTreeMap;
+
 use rusqlite::params;
-use updraft_engine::io::LearnedFacts;
+use updraft_engine::io::{LearnedFacts, SecurityFloor};
 use updraft_engine::metadata::clock::ClockBounds;
 use updraft_engine::metadata::memory::MetadataMemory;
+use updraft_protocol::names::Product;
 
-use super::keys::{FLOORS, SIGNED_AT};
 use super::{StateDb, StateError, facts, from_json, to_json};
+
+/// Database key of the latest plausible time at which metadata was signed.
+const SIGNED_AT: &str = "signed_at";
+const FLOORS: &str = "floors";
 
 impl StateDb {
     /// Loads the permanent facts learned from signed metadata: known targets, security floors and the latest signing
@@ -22,8 +28,8 @@ impl StateDb {
         let query = "SELECT path, entry FROM seen_targets";
         let targets =
             self.rows(query, [], |row| Ok((row.get("path")?, from_json(&row.get::<_, String>("entry")?)?)))?;
-        let clock = ClockBounds { remembered: self.fact(&SIGNED_AT)?, head: None };
-        let floors = self.fact(&FLOORS)?.unwrap_or_default();
+        let clock = ClockBounds { remembered: self.fact(SIGNED_AT)?, head: None };
+        let floors = self.fact(FLOORS)?.unwrap_or_default();
         Ok(MetadataMemory { targets: targets.into_iter().collect(), floors, clock })
     }
 
@@ -41,10 +47,10 @@ impl StateDb {
             for (path, entry) in &learned.targets {
                 statement.execute(params![path, to_json(entry)])?;
             }
-            facts::update(transaction, &FLOORS, |floors| {
+            facts::update(transaction, FLOORS, |floors: &mut BTreeMap<Product, SecurityFloor>| {
                 floors.extend(learned.floors.iter().cloned());
             })?;
-            learned.signed_at.map_or(Ok(()), |signed_at| facts::put(transaction, &SIGNED_AT, &signed_at))
+            learned.signed_at.map_or(Ok(()), |signed_at| facts::put(transaction, SIGNED_AT, &to_json(&signed_at)))
         })
     }
 
@@ -54,6 +60,6 @@ impl StateDb {
     ///
     /// If the database cannot be written.
     pub fn forget_signed_at(&self) -> Result<(), StateError> {
-        self.remove_fact(&SIGNED_AT)
+        self.remove_fact(SIGNED_AT)
     }
 }

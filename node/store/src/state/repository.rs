@@ -3,21 +3,35 @@
 
 use rusqlite::Transaction;
 
-use super::keys::{self, Scope};
 use super::{StateDb, StateError};
 
 /// Tables with rows of the repository, and their columns.
 const TABLES: [(&str, &[&str]); 3] =
     [("facts", &["key", "value"]), ("history", &["entry"]), ("seen_targets", &["path", "entry"])];
 
+/// Key prefixes of the facts that belong to the repository.
+const FACT_PREFIXES: [&str; 15] = [
+    "repository",
+    "membership",
+    "turn ",
+    "artifact_secret",
+    "vouched_keys/",
+    "has_vouched_keys",
+    "ticket ",
+    "overrides ",
+    "signed_at",
+    "floors",
+    "known_peers",
+    "bans",
+    "node ",
+    "device ",
+    "bucket",
+];
+
 /// The `WHERE` clause that selects the repository's rows of a table.
 fn repository_filter(table: &str) -> String {
-    if table != "facts" {
-        return String::new();
-    }
     let begins = |prefix: &str| format!("substr(key, 1, {}) = '{prefix}'", prefix.len());
-    let tests: Vec<String> = keys::prefixes(Scope::Repository).map(begins).collect();
-    format!("WHERE {}", tests.join(" OR "))
+    if table == "facts" { format!("WHERE {}", FACT_PREFIXES.map(begins).join(" OR ")) } else { String::new() }
 }
 
 impl StateDb {

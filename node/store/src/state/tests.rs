@@ -18,10 +18,6 @@ use super::*;
 
 const DIRECTORY: &str = "/srv/editor";
 
-fn text_key() -> keys::Key<String> {
-    keys::MOUNT_POINTS.key(Path::new(DIRECTORY))
-}
-
 fn database() -> (tempfile::TempDir, StateDb) {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let database = StateDb::open(&directory.path().join("state.db")).expect("opened");
@@ -84,8 +80,8 @@ fn a_database_opens_where_processes_cannot_share_memory() {
     std::os::unix::fs::symlink("nowhere", &shared).expect("a link");
     for _ in 0..2 {
         let database = StateDb::open(&path).expect("opened");
-        database.put_fact(&text_key(), &"value".to_owned()).expect("put");
-        assert_eq!(database.fact(&text_key()).expect("read").as_deref(), Some("value"));
+        database.put_fact("key", "value").expect("put");
+        assert_eq!(database.fact::<String>("key").expect("read").as_deref(), Some("value"));
     }
 }
 
@@ -93,13 +89,13 @@ fn a_database_opens_where_processes_cannot_share_memory() {
 fn what_is_there_already_is_not_written_again() {
     let (directory, database) = database();
     let put = |value: &str| {
-        database.put_fact(&text_key(), &value.to_owned()).expect("put");
+        database.put_fact("key", value).expect("put");
         fs::read(directory.path().join("state.db-wal")).expect("there")
     };
     let written = put("value");
     assert!(put("value") == written);
     assert!(put("another") != written);
-    assert_eq!(database.fact(&text_key()).expect("read").as_deref(), Some("another"));
+    assert_eq!(database.fact::<String>("key").expect("read").as_deref(), Some("another"));
 }
 
 #[test]
@@ -251,7 +247,7 @@ fn history_is_bounded_and_read_latest_first() {
     let kinds = |rows: Vec<HistoryRow>| rows.into_iter().map(|row| row.kind).collect::<Vec<_>>();
     let all = kinds(database.history(u32::MAX, None, false).expect("read"));
     assert_eq!((all.len(), &all[..2]), (MAX_HISTORY_ROWS as usize, &["alarm".to_owned(), "installed".to_owned()][..]));
-    assert_eq!(kinds(database.history(10, Some(&[product("kiosk")]), false).expect("read")), ["installed"]);
+    assert_eq!(kinds(database.history(10, Some(&product("kiosk")), false).expect("read")), ["installed"]);
     let NodeEvent { product, version, text, .. } = happened(EventKind::Alarm, "editor");
     let row = HistoryRow { at: at(2), kind: "alarm".to_owned(), product, version, text, by: Actor::default() };
     assert_eq!(database.history(1, None, false).expect("read"), [row]);
@@ -307,7 +303,7 @@ fn the_latest_failure_is_always_quarantined() {
     let (_directory, database) = database();
     let failed = |number: u64| (release(number).artifact, "ill".to_owned());
     let before = DirectoryReleases { quarantine: (1_000..2_000).map(failed).collect(), ..DirectoryReleases::default() };
-    database.put_fact(&keys::RELEASES.key(Path::new(DIRECTORY)), &before).expect("put");
+    database.put_fact(&format!("releases {DIRECTORY}"), &before).expect("put");
     write(&database, &installed(2), 1).expect("journalled");
     let quarantine = database.releases(Path::new(DIRECTORY)).expect("read").quarantine;
     assert_eq!((quarantine.len(), quarantine.contains_key(&release(7).artifact)), (1_000, true));
@@ -410,13 +406,13 @@ fn a_failed_migration_leaves_the_version_before_it() {
 #[test]
 fn rows_written_before_a_kill_are_there_after_it() {
     let (directory, database) = database();
-    database.put_fact(&text_key(), &"value".to_owned()).expect("put");
+    database.put_fact("key", "value").expect("put");
     let copy = tempfile::tempdir().expect("a temporary directory");
     for name in ["state.db", "state.db-wal"] {
         std::fs::copy(directory.path().join(name), copy.path().join(name)).expect("copied");
     }
     let revived = StateDb::open(&copy.path().join("state.db")).expect("opened");
-    assert_eq!(revived.fact(&text_key()).expect("read").as_deref(), Some("value"));
+    assert_eq!(revived.fact::<String>("key").expect("read").as_deref(), Some("value"));
 }
 
 #[test]
@@ -432,7 +428,7 @@ fn a_file_that_is_no_database_is_named_in_the_error() {
 fn the_database_is_private() {
     use std::os::unix::fs::PermissionsExt;
     let (directory, database) = database();
-    database.put_fact(&text_key(), &"value".to_owned()).expect("put");
+    database.put_fact("key", "value").expect("put");
     for name in ["state.db", "state.db-wal", "state.db-shm"] {
         let mode = std::fs::metadata(directory.path().join(name)).expect("there").permissions().mode();
         assert_eq!(mode & 0o777, 0o600, "{name}");
@@ -455,7 +451,7 @@ fn bans_are_kept_replaced_forgotten_and_bounded() {
     database.remove_ban(&ban(1, 2).peer).expect("forgotten");
     assert!(database.bans().expect("read").is_empty());
     let most: Vec<PeerBan> = (0..MAX_BANS).map(|number| ban(number, 1)).collect();
-    database.put_fact(&keys::BANS, &most).expect("kept");
+    database.put_fact("bans", &most).expect("kept");
     database.put_ban(&ban(MAX_BANS, 1)).expect("kept");
     let kept = database.bans().expect("read");
     assert_eq!((kept.len(), kept[0].clone()), (MAX_BANS, ban(1, 1)), "those that end first are dropped");
@@ -485,6 +481,6 @@ fn a_node_can_record_the_rollback_of_a_release_that_filled_the_disk() {
     let database = StateDb::open(&disk.path().join("state.db")).expect("opened");
     fill(&disk.path().join("filler"), u64::MAX);
     for step in 0..20 {
-        database.put_fact(&text_key(), &step.to_string().repeat(400)).expect("its log has a place");
+        database.put_fact("journal", &step.to_string().repeat(400)).expect("its log has a place");
     }
 }

@@ -15,8 +15,7 @@ use std::time::{Duration, Instant};
 
 use updraft_api::client::{ApiClient, ResponseStream};
 use updraft_api::gc::GcView;
-use updraft_api::operations::ApiRequest;
-use updraft_api::requests::{GcRequest, StatusRequest};
+use updraft_api::messages::ApiRequest;
 use updraft_api::views::StatusView;
 
 use super::fault::DiskFault;
@@ -421,12 +420,7 @@ impl CrashRig {
     }
 
     pub(super) fn status(&self) -> Option<StatusView> {
-        ApiClient::connect(&self.data_dir())
-            .ok()?
-            .send(&ApiRequest::Status(StatusRequest { explain: false }))
-            .ok()?
-            .finish()
-            .ok()
+        ApiClient::connect(&self.data_dir()).ok()?.send(&ApiRequest::Status { explain: false }).ok()?.finish().ok()
     }
 
     fn call(&self, request: &ApiRequest) -> Option<ResponseStream> {
@@ -435,7 +429,7 @@ impl CrashRig {
 
     /// Runs garbage collection. Returns whether it removed the unneeded tree and nothing else.
     fn collect_garbage(&self) -> bool {
-        let pending = self.call(&ApiRequest::Gc(GcRequest { dry_run: false }));
+        let pending = self.call(&ApiRequest::Gc { dry_run: false });
         let Some(answer) = pending.and_then(|conversation| conversation.finish::<GcView>().ok()) else { return false };
         assert_eq!(answer.warnings, Vec::<String>::new());
         let trees = fs::read_dir(self.install_dir().join("releases")).map_or(0, Iterator::count);

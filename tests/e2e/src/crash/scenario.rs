@@ -5,8 +5,7 @@
 
 use std::path::Path;
 
-use updraft_api::operations::ApiRequest;
-use updraft_api::requests::{RollbackRequest, UnholdRequest};
+use updraft_api::messages::ApiRequest;
 use updraft_api::views::InstallState;
 
 /// The releases: two good ones, one that is never healthy, and one whose start kills the node.
@@ -145,17 +144,9 @@ impl CrashScenario {
         match self {
             Self::Rollback | Self::ActivatedRollback => Some((
                 VERSIONS[1],
-                ApiRequest::Rollback(RollbackRequest {
-                    product,
-                    channel: None,
-                    to: version(VERSIONS[0]),
-                    hold: true,
-                    force: false,
-                }),
+                ApiRequest::Rollback { product, channel: None, to: version(VERSIONS[0]), hold: true, force: false },
             )),
-            Self::Unhold => {
-                Some((VERSIONS[0], ApiRequest::Unhold(UnholdRequest { product, version: version(VERSIONS[1]) })))
-            }
+            Self::Unhold => Some((VERSIONS[0], ApiRequest::Unhold { product, version: version(VERSIONS[1]) })),
             _ => None,
         }
     }

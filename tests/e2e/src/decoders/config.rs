@@ -10,8 +10,8 @@ pub fn config(bytes: &[u8]) -> bool {
     match EffectiveConfig::from_text(Path::new("/var/lib/updraft"), text) {
         Ok(effective) => {
             let config = effective.config;
-            assert!((1..=4096).contains(&config.startup.fixed.max_peers) && config.startup.fixed.keep_releases >= 2);
-            assert!(config.startup.subscriptions.iter().all(|s| s.directory.as_ref().is_none_or(|d| d.is_absolute())));
+            assert!((1..=4096).contains(&config.settings.max_peers) && config.settings.keep_releases >= 2);
+            assert!(config.subscriptions.iter().all(|s| s.directory.as_ref().is_none_or(|d| d.is_absolute())));
             return true;
         }
         Err(ConfigError::Invalid { problem, .. }) => {

@@ -6,8 +6,7 @@ use std::time::Instant;
 
 use serde_json::Value;
 use updraft_api::client::{ApiClient, ClientError};
-use updraft_api::operations::ApiRequest;
-use updraft_api::requests::ReleasesRequest;
+use updraft_api::messages::ApiRequest;
 use updraft_api::views::{ReleasesView, StatusView};
 
 use super::{ChildProcess, CommandRun, DEADLINE, POLL_INTERVAL, TestProgram, plain, print_note, until};
@@ -149,7 +148,7 @@ impl NodeProcess {
     /// # Panics
     /// If the node does not respond.
     pub fn releases(&self) -> ReleasesView {
-        self.call(&ApiRequest::Releases(ReleasesRequest { product: None }))
+        self.call(&ApiRequest::Releases { product: None })
             .unwrap_or_else(|error| panic!("{} does not answer: {error}", self.name))
     }
 

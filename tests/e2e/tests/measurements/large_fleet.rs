@@ -4,8 +4,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use updraft_api::fleet::{FleetOrder, FleetRequest, FleetView, MachineState};
-use updraft_api::operations::ApiRequest;
-use updraft_api::requests::ChannelsRequest;
+use updraft_api::messages::ApiRequest;
 use updraft_engine::Engine;
 use updraft_engine::io::{Effect, Input, NodeRecord, Now, SavedState, SwarmInput};
 use updraft_engine::publish::policy::add_offer;
@@ -59,10 +58,8 @@ async fn a_seed_lists_a_large_fleet() {
     let clock = Instant::now();
     let before = processor_seconds();
     for _ in 0..15 {
-        for request in [
-            ApiRequest::Fleet(requests[0].1.clone()),
-            ApiRequest::Channels(ChannelsRequest { product: None, channel: None }),
-        ] {
+        for request in [ApiRequest::Fleet(requests[0].1.clone()), ApiRequest::Channels { product: None, channel: None }]
+        {
             call::<Value>(cluster.seed(), request).await.expect("answered");
         }
         tokio::time::sleep(Duration::from_secs(2)).await;
@@ -100,7 +97,6 @@ fn install_inputs(peer: &PeerId, artifact: Digest) -> Vec<SwarmInput> {
         channel: Channel::stable(),
         gate: "downloading".to_owned(),
         reason: "it is being downloaded".to_owned(),
-        is_removal: Some(false),
         opens_at: None,
     };
     let status = |closed, minor, outcome: Option<InstallOutcome>| {

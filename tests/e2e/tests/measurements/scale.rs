@@ -99,7 +99,7 @@ async fn since(nodes: &[TestNode], before: &[u64]) -> Vec<u64> {
 /// `seed_peers` is the number of peers that the seed accepts.
 async fn run(nodes: usize, seed_peers: usize, bytes: usize, quiet: Duration, deadline: Duration) -> ScaleReport {
     let began = Instant::now();
-    let mut cluster = Cluster::start_seed(|config| config.startup.fixed.max_peers = seed_peers).await;
+    let mut cluster = Cluster::start_seed(|config| config.settings.max_peers = seed_peers).await;
     cluster.add_mirrors(nodes, |_| {}).await;
     let head = head_version(&status(cluster.seed()).await);
     all(&cluster.peers, "the first head", deadline, |status| head_version(status) >= head).await;

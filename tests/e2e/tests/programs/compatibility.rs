@@ -191,18 +191,6 @@ fn a_seed_and_a_machine_resume_where_they_stopped_and_respond_as_they_did() {
     }
 }
 
-/// 0.1.0 made these directories, and 0.2.0 has run once in each. The channel file, the releases, the ticket, the grant
-/// and the journal are still those of 0.1.0.
-#[test]
-fn files_that_0_2_0_has_inherited_stay_usable() {
-    let inherited = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/programs/compatibility/inherited");
-    let mut site = RecordedNodes::of(Path::new(inherited));
-    let ticket = site.resume();
-    let directory = format!("editor={}", site.path("elsewhere").display());
-    site.start("kiosk-5", &["peer", "--join", &ticket, "--subscribe", &directory]);
-    until_status(&site.path("kiosk-5"), "a new machine", |status| has_installed(status, "1.1.0"));
-}
-
 /// Additions that the next version may make to a database: tables, columns with a default, and fields.
 const ADDED: &str = "
     CREATE TABLE later (name TEXT);

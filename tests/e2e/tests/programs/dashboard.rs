@@ -115,14 +115,6 @@ fn scripts_decide_correctly(browser: &mut Browser) {
     let answer = format!("import('/view-soon.js').then(({{ answer }}) => answer({overview}).text)");
     assert_eq!(browser.value(&answer), "Nothing");
 
-    // A condition is one task, with or without its finding. A remote seed has no findings.
-    for findings in [json!([]), json!([{ "kind": "ticket_expiry", "level": "warning" }])] {
-        let status = json!({ "conditions": [{ "kind": "ticket_expiry", "severity": "warning" }] });
-        let overview = json!({ "fleet": overview["fleet"], "status": status, "findings": findings });
-        let answer = format!("import('/view-soon.js').then(({{ answer }}) => answer({overview}).text)");
-        assert_eq!(browser.value(&answer), "1 thing");
-    }
-
     // The node decides the health, and the page shows the worst.
     for (healths, expected) in [
         (["healthy", "healthy"], "None is under way"),

@@ -84,7 +84,7 @@ fn python_tuf_follows_the_repository_through_two_publications() {
     let response = python_tuf(&fixture, &root, &[target, channel, "releases/app/9.9.9/any/nothing"]);
     assert_eq!(downloaded(&response, target), first);
     let policy: Value = serde_json::from_slice(&downloaded(&response, channel)).expect("JSON");
-    assert_eq!(policy["rollouts"]["offers"][0]["version"], "1.0.0");
+    assert_eq!(policy["version"], "1.0.0");
     assert!(response["targets"]["releases/app/9.9.9/any/nothing"].is_null());
 
     let second = content("second", 60_000);
@@ -94,7 +94,7 @@ fn python_tuf_follows_the_repository_through_two_publications() {
     assert_eq!(downloaded(&again, newer), second);
     assert_eq!(downloaded(&again, target), first, "old releases stay");
     let policy: Value = serde_json::from_slice(&downloaded(&again, channel)).expect("JSON");
-    assert_eq!(policy["rollouts"]["offers"][1]["version"], "1.1.0");
+    assert_eq!(policy["version"], "1.1.0");
     for role in ["timestamp", "snapshot"] {
         let before = &response["versions"][role];
         let after = &again["versions"][role];
@@ -202,7 +202,7 @@ fn is_documented(metrics: &str) {
             assert!(served.contains(name), "docs/monitoring uses {name}, which is not served");
         }
     }
-    // There is no rate limit, no halted release, and perhaps no condition.
-    served.extend(["limit_bytes_per_second", "release_halted", "conditions"]);
+    // There is no rate limit, and no halted release.
+    served.extend(["limit_bytes_per_second", "release_halted"]);
     assert_eq!(served, rows.into_keys().collect(), "docs/metrics.md lists what is not served");
 }

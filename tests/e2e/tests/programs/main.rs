@@ -27,6 +27,7 @@ mod sboms;
 mod second_seed;
 mod self_update;
 mod signers;
+mod systemd;
 mod team;
 mod update_path;
 

@@ -117,8 +117,7 @@ fn python_tuf_reads_a_copy_whenever_the_command_was_killed() {
     let reads = |version: &str, target: &str| {
         let answer = read_with_python_tuf(&url, &root, &memory, &[channel, target]);
         let policy: Value = serde_json::from_slice(&downloaded(&answer, channel)).expect("JSON");
-        let offers = policy["rollouts"]["offers"].as_array().expect("a list");
-        let is_there = offers.last().is_some_and(|offer| offer["version"] == version);
+        let is_there = policy["version"] == version;
         assert_eq!(is_there, !answer["targets"][target].is_null(), "{answer}");
         assert!(!is_there || downloaded(&answer, target) == noise(version, 2 << 20));
         is_there

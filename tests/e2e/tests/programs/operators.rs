@@ -23,7 +23,7 @@ fn an_operator_sees_and_changes_only_the_products_of_his_ticket() {
 
     assert_eq!(remote(&watcher, &["channel", "wait", "app", "1.0.0"]).succeeded().json()["succeeded"], 1);
     assert!(remote(&watcher, &["channel", "show"]).succeeded().stdout.contains("secret"));
-    for query in [&["channel", "show"][..], &["history"], &["fleet"], &["releases"]] {
+    for query in [&["channel", "show"][..], &["history"], &["fleet"]] {
         let shown = remote(&limited, query).succeeded().stdout;
         assert!(shown.contains("\"app\"") && !shown.contains("secret"), "{shown}");
     }
@@ -32,8 +32,6 @@ fn an_operator_sees_and_changes_only_the_products_of_his_ticket() {
         Some(1),
         "operators are no machines"
     );
-
-    assert_eq!(remote(&limited, &["status"]).succeeded().json()["artifacts"], json!([]));
 
     let plain_ticket = seed.ticket(&[]);
     for (ticket, product) in [(&watcher, "app"), (&limited, "secret"), (&plain_ticket, "app")] {

@@ -6,9 +6,7 @@ use std::time::Duration;
 
 use updraft_api::channels::{ChannelChangeView, ChannelRequest, ChannelRow, ChannelsView};
 use updraft_api::fleet::{FleetRequest, FleetView, MachineState};
-use updraft_api::messages::ErrorBody;
-use updraft_api::operations::ApiRequest;
-use updraft_api::requests::ChannelsRequest;
+use updraft_api::messages::{ApiRequest, ErrorBody};
 use updraft_config::{NodeConfig, SubscriptionConfig};
 use updraft_daemon::runtime::RunningNode;
 use updraft_engine::install::plan::GateName;
@@ -32,11 +30,11 @@ async fn publish(cluster: &Cluster, version: &str) {
 
 async fn change(node: &RunningNode, change: ChannelChange) -> Result<ChannelChangeView, ErrorBody> {
     let request = ChannelRequest { product: product(), channel: Channel::stable(), change, dry_run: false };
-    call(node, ApiRequest::ChangeChannel(request)).await
+    call(node, ApiRequest::ChangeChannel(Box::new(request))).await
 }
 
 async fn channel(node: &RunningNode) -> ChannelRow {
-    let asked = ApiRequest::Channels(ChannelsRequest { product: Some(product()), channel: Some(Channel::stable()) });
+    let asked = ApiRequest::Channels { product: Some(product()), channel: Some(Channel::stable()) };
     let view: ChannelsView = call(node, asked).await.expect("channels");
     view.channels.into_iter().next().expect("the channel")
 }
@@ -71,7 +69,7 @@ fn voters(view: &FleetView) -> usize {
 
 /// Configures a health check that passes unless the release has a file `broken`.
 fn health_check(config: &mut NodeConfig) {
-    let directory = config.startup.data_dir.join("app");
+    let directory = config.data_dir.join("app");
     let is_broken = format!("test ! -e '{}'", directory.join("current/broken").display());
     let health = HealthPolicy {
         check: HealthProbe::Command(vec!["/bin/sh".to_owned(), "-c".to_owned(), is_broken]),
@@ -84,7 +82,7 @@ fn health_check(config: &mut NodeConfig) {
         probation_ms: 200,
     };
     let settings = ActivationSettings { health: Some(health), ..ActivationSettings::default() };
-    config.startup.subscriptions = vec![SubscriptionConfig { settings, ..subscription(Some(directory)) }];
+    config.subscriptions = vec![SubscriptionConfig { settings, ..subscription(Some(directory)) }];
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

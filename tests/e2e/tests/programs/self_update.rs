@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use updraft_api::fleet::{FleetProduct, FleetRequest, FleetView};
-use updraft_api::operations::ApiRequest;
+use updraft_api::messages::ApiRequest;
 use updraft_api::views::{InstallState, StatusView, SubscriptionView};
 use updraft_protocol::outcome::InstallOutcome;
 use updraft_tests::cluster::has_installed;

@@ -31,8 +31,8 @@ impl VirtualNetwork {
         let shown = &self.admission(client).credential;
         let refusal = match self.admit(server, client, shown) {
             Ok(here) => {
-                let response = &self.admission(server).credential;
-                return Ok((self.admit(client, server, response).map_err(|_| Refusal::Unknown)?, here));
+                let response = self.admission(server).credential_for(&peer, shown);
+                return Ok((self.admit(client, server, &response).map_err(|_| Refusal::Unknown)?, here));
             }
             Err(refusal) => refusal,
         };

@@ -71,6 +71,7 @@ impl StoredState {
             StoreEffect::SaveNodes { kept: stored, forgotten } => {
                 self.machines.extend(stored.iter().cloned());
                 self.machines.retain(|peer, _| !forgotten.contains(peer));
+                self.overrides.retain(|peer, _| !forgotten.contains(peer));
             }
             StoreEffect::SaveTickets(records) => {
                 self.tickets.extend(records.iter().map(|record| (record.key(), record.clone())));

@@ -22,7 +22,6 @@ use updraft_protocol::release::ArtifactFormat;
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::transfer::{ControlMessage, Hello};
 use updraft_simulation::disk::{config, subscription};
-use updraft_simulation::product;
 use updraft_simulation::repository::TestRepository;
 use updraft_simulation::repository::members::{claims, member};
 
@@ -271,7 +270,7 @@ fn a_patch_is_left_alone_if_it_needs_what_is_not_here_or_saves_nothing() {
         let patch = node.patch.clone();
         assert!(!node.open(&patch, Err(String::new())));
         node.fetches_the_whole();
-        let how = node.engine.describe_fetch(&product(), node.new.artifact());
+        let how = node.engine.describe_fetch(node.new.artifact());
         assert_eq!(how.as_deref(), Some("fetched as a whole: no patch from what is here saves anything"));
     }
 }
@@ -283,7 +282,7 @@ fn an_update_without_any_patch_says_so() {
     let new = repository.publish("1.1.0", &[1; 1_000], start());
     let mut node = PatchingNode::start(&repository, true, &old, new.clone(), new, ActivationSettings::default());
     node.fetches_the_whole();
-    let how = node.engine.describe_fetch(&product(), node.new.artifact());
+    let how = node.engine.describe_fetch(node.new.artifact());
     assert_eq!(how.as_deref(), Some("fetched as a whole: it has no patch"));
 }
 
@@ -388,7 +387,7 @@ fn an_artifact_for_other_nodes_waits_for_free_space() {
     node.patched(Err(failure("the disk is full", FailureCause::Environment)));
     node.wait(50);
     assert_eq!((node.request_for(&node.new), node.applied().len()), (None, 1), "nothing is fetched or tried");
-    let how = node.engine.describe_fetch(&product(), node.new.artifact());
+    let how = node.engine.describe_fetch(node.new.artifact());
     assert_eq!(how.as_deref(), Some("fetched as a patch from 1.0.0: 1000 B instead of 97.6 KiB"));
     node.wait(20);
     assert_eq!(node.applied().len(), 2);

@@ -84,7 +84,7 @@ impl PublishedReleases {
         let is_seed = matches!(role, RetentionRole::Seed);
         let subscriptions = match role {
             RetentionRole::Seed => Vec::new(),
-            RetentionRole::Mirror | RetentionRole::MirrorOf { .. } => vec![(subscription(None), Recovered::default())],
+            RetentionRole::Mirror => vec![(subscription(None), Recovered::default())],
             RetentionRole::Installs { current, previous } => {
                 let recovered = Recovered {
                     installed: Some(self.installed(current)),
@@ -96,10 +96,7 @@ impl PublishedReleases {
         };
         let whole = |manifest: &Arc<Manifest>| (manifest.clone(), Some(Bitmap::full(manifest.piece_count())));
         let lost = self.lost.iter().map(|version| (self.manifests[version].clone(), None));
-        let mut config = config(PeerId::from_bytes(&[1; 8]).expect("in bounds"), &self.repository, is_seed);
-        if let RetentionRole::MirrorOf { releases } = role {
-            config.fixed.keep_releases = releases;
-        }
+        let config = config(PeerId::from_bytes(&[1; 8]).expect("in bounds"), &self.repository, is_seed);
         let now = Now { wall: start(), mono_ms: 0 };
         let (engine, effects) = self.repository.disk().start(config, now, |found| {
             found.artifacts = self.held().chain(more).map(whole).chain(lost).collect();
@@ -117,7 +114,6 @@ impl PublishedReleases {
 enum RetentionRole {
     Seed,
     Mirror,
-    MirrorOf { releases: u32 },
     Installs { current: &'static str, previous: Option<&'static str> },
 }
 
@@ -277,7 +273,8 @@ fn a_mirror_keeps_the_current_release_and_the_newest_others() {
     let published = PublishedReleases::new();
     let mut node = published.node(RetentionRole::Mirror, MetadataMemory::default(), &[]);
     assert_eq!(published.versions(&node.removed()), ["1.0.0", "1.1.0", "1.2.0"]);
-    let mut node = published.node(RetentionRole::MirrorOf { releases: 4 }, MetadataMemory::default(), &[]);
+    let mut node = published.node(RetentionRole::Mirror, MetadataMemory::default(), &[]);
+    node.configure(LiveSettings { keep_releases: 4, ..LiveSettings::default() });
     assert_eq!(published.versions(&node.removed()), ["1.0.0"]);
 }
 
@@ -400,8 +397,8 @@ fn a_mirror_over_its_limit_keeps_fewer_old_releases_but_always_the_one_before() 
         (Some(14), vec!["1.0.0", "1.1.0", "1.2.0"]),
         (Some(1), vec!["1.0.0", "1.1.0", "1.2.0"]),
     ] {
-        let mut node = published.node(RetentionRole::MirrorOf { releases: 4 }, MetadataMemory::default(), &[]);
-        node.configure(LiveSettings { cache_limit_bytes: limit, ..LiveSettings::default() });
+        let mut node = published.node(RetentionRole::Mirror, MetadataMemory::default(), &[]);
+        node.configure(LiveSettings { keep_releases: 4, cache_limit_bytes: limit, ..LiveSettings::default() });
         assert_eq!(published.versions(&node.removed()), gone, "{limit:?}");
     }
 }

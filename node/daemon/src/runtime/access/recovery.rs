@@ -19,8 +19,9 @@ use crate::runtime::{RunningNode, Runtime, failover};
 pub struct RecoveryReport {
     /// The tickets and tokens that were in use, and must be handed out again.
     pub tickets: Vec<TicketRow>,
-    /// The number of machines that wait for admission.
+    /// The numbers of machines that wait for admission, and that get only Updraft itself.
     pub waiting: usize,
+    pub restricted: usize,
     pub had_bucket: bool,
 }
 
@@ -61,6 +62,7 @@ impl Runtime {
         });
         // Publishers and operators come first: with an old ticket, they could send a release to the thief.
         tickets.sort_by_key(|row| !row.role.is_operator());
-        Ok(RecoveryReport { tickets, waiting: self.engine.waiting_machines().len(), had_bucket })
+        let restricted = self.engine.fleet().values().filter(|node| node.needs_upgrade).count();
+        Ok(RecoveryReport { tickets, waiting: self.engine.waiting_machines().len(), restricted, had_bucket })
     }
 }

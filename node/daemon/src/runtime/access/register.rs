@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use updraft_api::members::{AdmitRequest, TicketChangeRequest};
-use updraft_api::messages::{ErrorBody, ErrorCode};
+use updraft_api::messages::{ApiResponse, ErrorBody, ErrorCode};
 use updraft_api::register::{AdmitView, MachineChangeView, TicketRow, TicketsView, WaitingRow};
 use updraft_api::views::Schema;
 use updraft_engine::io::{MachineChange, OperatorCommand, TicketRecord, WaitingMachine};
@@ -65,7 +65,7 @@ impl Runtime {
         Ok(TicketsView { schema: Schema, total: records.len(), tickets })
     }
 
-    /// The machines that `request` names. A name is first looked up among those that wait.
+    /// The machines that `request` names, among those that wait or that a recovery has restricted.
     fn machines_to_admit(&self, request: &AdmitRequest) -> Result<Vec<PeerId>, ErrorBody> {
         self.own_catalog()?;
         let waiting = self.engine.waiting_machines();
@@ -89,7 +89,7 @@ impl Runtime {
 }
 
 impl CallHandler {
-    pub(crate) async fn change_ticket(&self, request: TicketChangeRequest) -> CallResult<TicketsView> {
+    pub(crate) async fn change_ticket(&self, request: TicketChangeRequest) -> CallResult {
         let name = request.name.clone();
         self.run_command(move |runtime| {
             Ok(OperatorCommand::ChangeTicket(request.name.clone(), runtime.ticket_change(&request)?))
@@ -99,13 +99,13 @@ impl CallHandler {
         self.query(move |runtime| {
             let mut view = runtime.list_tickets(0)?;
             view.tickets.retain(|row| row.name == name);
-            Ok(TicketsView { total: view.tickets.len(), ..view })
+            Ok(ApiResponse::Tickets(TicketsView { total: view.tickets.len(), ..view }))
         })
         .await
     }
 
     /// Admits the machines that `request` names, and lists those that still wait.
-    pub(crate) async fn admit(&self, request: AdmitRequest) -> CallResult<AdmitView> {
+    pub(crate) async fn admit(&self, request: AdmitRequest) -> CallResult {
         let admitted = self.event_loop.query(move |runtime| runtime.machines_to_admit(&request)).await??;
         if !admitted.is_empty() {
             let peers = admitted.clone();
@@ -113,10 +113,14 @@ impl CallHandler {
             self.wait_until_durable().await?;
         }
         let waiting = self.event_loop.query(|runtime| runtime.engine.waiting_machines()).await?;
-        Ok(AdmitView { schema: Schema, admitted, waiting: waiting.into_iter().map(waiting_row).collect() })
+        Ok(ApiResponse::Admit(AdmitView {
+            schema: Schema,
+            admitted,
+            waiting: waiting.into_iter().map(waiting_row).collect(),
+        }))
     }
 
-    pub(crate) async fn change_machine(&self, node: String, change: MachineChange) -> CallResult<MachineChangeView> {
+    pub(crate) async fn change_machine(&self, node: String, change: MachineChange) -> CallResult {
         let finding = self
             .event_loop
             .query(move |runtime| runtime.own_catalog().map_err(ErrorBody::from).and(runtime.find_machine(&node)));
@@ -130,7 +134,7 @@ impl CallHandler {
             let name = runtime.engine.fleet().get(&peer_id).and_then(|node| node.status.name.clone());
             let labels = overrides.labels;
             let hold = overrides.hold;
-            Ok(MachineChangeView { schema: Schema, peer_id, name, labels, hold, connected })
+            Ok(ApiResponse::MachineChange(MachineChangeView { schema: Schema, peer_id, name, labels, hold, connected }))
         })
         .await
     }

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::num::NonZeroU32;
 
 use updraft_api::members::{ProductScope, TicketChangeRequest, TicketRequest, TicketTerm, TokenRequest};
-use updraft_api::messages::{ErrorBody, ErrorCode};
+use updraft_api::messages::{ApiResponse, ErrorBody, ErrorCode};
 use updraft_api::results::{TicketView, TokenView};
 use updraft_api::views::Schema;
 use updraft_config::address::with_quic;
@@ -37,7 +37,7 @@ fn reachable_addresses(all: Vec<String>, is_internal: impl Fn(IpAddr) -> bool) -
 }
 
 /// A response with a ticket or a token, and its entry for the register if it is new.
-pub(crate) type IssuedCredential<V> = (V, Option<TicketRecord>);
+pub(crate) type IssuedCredential = (ApiResponse, Option<TicketRecord>);
 
 fn expiry(valid_for_s: Option<NonZeroU32>) -> Option<UtcTime> {
     valid_for_s.map(|seconds| wall_clock().plus_seconds(seconds.get().into()))
@@ -45,10 +45,10 @@ fn expiry(valid_for_s: Option<NonZeroU32>) -> Option<UtcTime> {
 
 impl CallHandler {
     /// Issues a ticket or a token, and enters it into the register.
-    pub(crate) async fn issue<V: Send + 'static>(
+    pub(crate) async fn issue(
         &self,
-        issue: impl FnOnce(&Runtime) -> Result<IssuedCredential<V>, ErrorBody> + Send + 'static,
-    ) -> CallResult<V> {
+        issue: impl FnOnce(&Runtime) -> Result<IssuedCredential, ErrorBody> + Send + 'static,
+    ) -> CallResult {
         let (response, record) = self.event_loop.query(|runtime| issue(runtime)).await??;
         if let Some(mut record) = record {
             record.issued_by = Some(self.event_loop.actor.to_string()).filter(|actor| !actor.is_empty());
@@ -65,7 +65,7 @@ impl CallHandler {
 
 impl Runtime {
     /// Handles a ticket request. A seed issues a ticket; a peer only returns the ticket with which it joined.
-    pub(crate) fn issue_ticket(&self, request: &TicketRequest) -> Result<IssuedCredential<TicketView>, ErrorBody> {
+    pub(crate) fn issue_ticket(&self, request: &TicketRequest) -> Result<IssuedCredential, ErrorBody> {
         let record = match &self.storage.ticket {
             Some(_) if *request != TicketRequest::default() => {
                 let body = failure("this node is a peer, and can only print the ticket by which it joined");
@@ -90,7 +90,7 @@ impl Runtime {
             private: widest.is_some_and(|widest| widest < AddressScope::Global),
             ticket: ticket.to_string(),
         };
-        Ok((view, record))
+        Ok((ApiResponse::Ticket(view), record))
     }
 
     fn ticket_claims(&self, request: &TicketRequest) -> Result<TicketClaims, ErrorBody> {
@@ -162,14 +162,14 @@ impl Runtime {
     }
 
     /// Issues a token that authorises HTTP requests to this node from another machine.
-    pub(crate) fn issue_token(&self, request: TokenRequest) -> Result<IssuedCredential<TokenView>, ErrorBody> {
+    pub(crate) fn issue_token(&self, request: TokenRequest) -> Result<IssuedCredential, ErrorBody> {
         let TokenRequest { name, products, valid_for_s } = request;
         let products = products.into_iter().map(|product| ProductScope { product, channel: None }).collect();
         let (max_machines, labels, role, unset) = Default::default();
         let claims =
             self.new_claims(&TicketChangeRequest { name, products, valid_for_s, max_machines, labels, role, unset })?;
         let view = TokenView { schema: Schema, name: claims.ticket.clone(), token: self.token(&claims)?.to_string() };
-        Ok((view, Some(TicketRecord { is_token: true, ..TicketRecord::new(claims) })))
+        Ok((ApiResponse::Token(view), Some(TicketRecord { is_token: true, ..TicketRecord::new(claims) })))
     }
 
     fn with_peer(&self, address: &str) -> String {

@@ -1,41 +1,45 @@
-//! The context in which a request of the API is handled.
+//! Handlers for requests of the local API.
 //!
 //! Each request has its own task. The task waits for disks, people and other machines, and reaches the engine through
 //! the event loop. The engine does not know who sent a request.
 
+use std::fs::File;
 use std::sync::Arc;
 
 use semver::Version;
-use updraft_api::messages::{ErrorBody, ErrorCode};
-use updraft_api::operations::AuditEntry;
+use tokio::sync::mpsc;
+use updraft_api::ApiCall;
+use updraft_api::messages::{ApiRequest, ApiResponse, ErrorBody, ErrorCode};
 use updraft_api::reply::ReplySender;
-use updraft_api::views::{Schema, StatusView};
-use updraft_engine::io::{Actor, CommandRefusal, EventKind, NodeEvent, OperatorCommand};
+use updraft_api::results::GuestsView;
+use updraft_api::views::{HistoryView, Schema, StatusView};
+use updraft_config::NodeRole;
+use updraft_engine::install::Subscription;
+use updraft_engine::io::{CommandRefusal, OperatorCommand, RollbackOptions};
 use updraft_gateway::ServedRepository as _;
-use updraft_platform::tasks::blocking;
+use updraft_platform::tasks::{blocking, spawn};
 use updraft_protocol::key::SharedSigner;
 use updraft_protocol::names::{Platform, Product};
 use updraft_protocol::release::Release;
 
 use super::{trust, views};
-use crate::conditions;
 use crate::runtime::Runtime;
+use crate::runtime::access::members;
 use crate::runtime::event_loop::EventLoop;
-use crate::runtime::startup::open::wall_clock;
+use crate::runtime::publishing::ceremony;
+use crate::runtime::transfer::delivery::OutputFile;
 use crate::runtime::transfer::traffic;
 
 /// The outcome of a local API request: a response or an error.
-pub(crate) type CallResult<T> = Result<T, ErrorBody>;
+pub(crate) type CallResult = Result<ApiResponse, ErrorBody>;
 
 /// The context of one local API request: the event loop, and the channel to the waiting client.
 #[derive(Debug, Clone)]
 pub(crate) struct CallHandler {
     pub(crate) event_loop: EventLoop,
     pub(crate) reply: Arc<ReplySender>,
-    /// See [`updraft_api::ApiCall::signers`].
+    /// See [`ApiCall::signers`].
     pub(crate) signers: Vec<SharedSigner>,
-    /// The entry that the operation declares. `None` if it changes nothing.
-    pub(super) audit_entry: Option<AuditEntry>,
 }
 
 /// Converts the engine's refusal of an operator's request into an error.
@@ -58,40 +62,114 @@ pub(crate) fn unverified() -> ErrorBody {
     failure("this node has not verified its repository yet").with_hint("`updraft status` shows what it waits for")
 }
 
-impl CallHandler {
-    pub(super) fn new(
-        event_loop: &EventLoop,
-        actor: Actor,
-        reply: Arc<ReplySender>,
-        signers: Vec<SharedSigner>,
-    ) -> Self {
-        Self { event_loop: event_loop.for_request(actor), reply, signers, audit_entry: None }
-    }
-
-    /// Writes the entry that the operation declares to the audit trail, unless the node itself made the request.
-    pub(super) async fn audit(&self) {
-        let Some(AuditEntry { product, text }) = self.audit_entry.clone() else { return };
-        if self.event_loop.actor.is_empty() {
-            return;
-        }
-        let event = NodeEvent { kind: EventKind::OperatorRequest, product, version: None, peer: None, text };
-        let writing = self.event_loop.run(|runtime| {
-            Box::pin(async move {
-                runtime.emit(event).await;
-                runtime.barrier().await
-            })
+/// Serves local API requests until the node stops.
+pub(crate) async fn serve(event_loop: EventLoop, mut calls: mpsc::Receiver<ApiCall>) {
+    while let Some(ApiCall { request, actor, files, signers, reply }) = calls.recv().await {
+        let handler = CallHandler { event_loop: event_loop.acting_for(actor), reply: Arc::new(reply), signers };
+        spawn(async move {
+            if let ApiRequest::Events { follow, since } = request {
+                let reply = handler.reply;
+                // A stopping node drops the reply channel, which the client notices.
+                let _ = handler.event_loop.query(move |runtime| runtime.events.replay(reply, follow, since)).await;
+                return;
+            }
+            let result = handler.dispatch(request, files).await;
+            handler.reply.finish(result);
         });
-        if let Ok(written) = writing.await {
-            // The change is made, so a full disk must not fail the request. The log has the entry too.
-            let _ = written.await;
+    }
+}
+
+impl CallHandler {
+    pub(super) async fn dispatch(&self, request: ApiRequest, files: Vec<File>) -> CallResult {
+        let mut files = files.into_iter();
+        match request {
+            ApiRequest::Status { explain } => self.status(explain).await,
+            ApiRequest::Peers {} => self.query(|runtime| Ok(runtime.peers())).await,
+            ApiRequest::Releases { product } => {
+                let releases = move |runtime: &mut Runtime| {
+                    Ok(ApiResponse::Releases(views::releases(&runtime.engine, product.as_ref(), runtime.now())))
+                };
+                self.query(releases).await
+            }
+            ApiRequest::Channels { product, channel } => {
+                self.query(move |runtime| runtime.channels(product.as_ref(), channel.as_ref())).await
+            }
+            ApiRequest::Fleet(request) => {
+                self.query(move |runtime| Ok(ApiResponse::Fleet(runtime.search_fleet(&request)))).await
+            }
+            ApiRequest::History { product, limit, audit } => {
+                let state = self.event_loop.storage.state.clone();
+                let entries = blocking(move || state.history(limit, product.as_ref(), audit)).await.map_err(failure)?;
+                let naming = self.event_loop.query(move |runtime| runtime.name_machines(entries));
+                Ok(ApiResponse::History(HistoryView { schema: Schema, entries: naming.await? }))
+            }
+            // See `serve`.
+            ApiRequest::Events { .. } => Ok(ApiResponse::Done {}),
+            ApiRequest::Fetch { product, version, platform, output } => {
+                let output = output.map(|path| OutputFile { path, file: files.next().map(Arc::new) });
+                self.fetch(product, version, platform, output).await
+            }
+            ApiRequest::Install { product, version, now } => self.install(product, version, now).await,
+            ApiRequest::Rollback { product, channel, to, hold, force } => {
+                self.roll_back(product, RollbackOptions { channel, to, hold, force }).await
+            }
+            ApiRequest::Hold { product, version, reason } => self.hold(product, version, Some(reason)).await,
+            ApiRequest::Unhold { product, version } => self.hold(product, version, None).await,
+            ApiRequest::Verify { product } => self.verify(product).await,
+            ApiRequest::Gc { dry_run } => self.collect_garbage(dry_run).await,
+            ApiRequest::TestAlarm {} => self.test_alarm().await,
+            ApiRequest::Unban { peer } => {
+                self.run_command(move |runtime| runtime.find_banned(&peer).map(OperatorCommand::Unban)).await?;
+                self.query(|runtime| Ok(runtime.peers())).await
+            }
+            ApiRequest::TrustClock {} => {
+                self.event_loop.run(|runtime| Box::pin(runtime.trust_clock())).await??;
+                self.status(false).await
+            }
+            ApiRequest::TrustMetadata {} => {
+                self.run_command(|runtime| {
+                    runtime.own_catalog().map(|_| OperatorCommand::TrustMetadata).map_err(Into::into)
+                })
+                .await?;
+                self.status(false).await
+            }
+            ApiRequest::ForgetNode { node } => {
+                self.run_command(move |runtime| runtime.machine_to_forget(&node).map(OperatorCommand::ForgetNode))
+                    .await?;
+                self.query(|runtime| Ok(ApiResponse::Fleet(runtime.fleet()))).await
+            }
+            ApiRequest::EndTurn { node } => {
+                self.run_command(move |runtime| runtime.find_machine(&node).map(OperatorCommand::EndTurn)).await?;
+                self.query(|runtime| Ok(ApiResponse::Fleet(runtime.fleet()))).await
+            }
+            ApiRequest::Ticket(request) => self.issue(move |runtime| runtime.issue_ticket(&request)).await,
+            ApiRequest::Token(request) => self.issue(move |runtime| runtime.issue_token(request)).await,
+            ApiRequest::Tickets { offset } => {
+                self.query(move |runtime| runtime.list_tickets(offset).map(ApiResponse::Tickets)).await
+            }
+            ApiRequest::ChangeTicket(request) => self.change_ticket(request).await,
+            ApiRequest::Admit(request) => self.admit(request).await,
+            ApiRequest::ChangeMachine { node, change } => self.change_machine(node, change).await,
+            ApiRequest::Revoke(request) if request.undo => self.undo_revocations(request).await,
+            ApiRequest::Revoke(request) => self.revoke(request, files.next()).await,
+            ApiRequest::Guests(request) => {
+                let admitted = request.admitted;
+                let sign = move |view: &_, keys: &_, now| members::admit_guests(&request, view, keys, now);
+                self.event_loop.sign(Some(&self.reply), sign).await?;
+                Ok(ApiResponse::Guests(GuestsView { schema: Schema, admitted }))
+            }
+            ApiRequest::Apply { path } => {
+                let sign = move |view: &_, keys: &_, now| ceremony::sign(&path, view, keys, now);
+                self.event_loop.sign(Some(&self.reply), sign).await.map(ApiResponse::Apply)
+            }
+            ApiRequest::ChangeChannel(request) => self.change_channel(*request).await,
+            ApiRequest::Publish(request) => self.publish(*request, files.next(), files.next()).await,
+            ApiRequest::Retire(request) => self.retire(request, files.next()).await,
         }
     }
 
     /// Runs a query on the event loop.
-    pub(crate) async fn query<T: Send + 'static>(
-        &self,
-        query: impl FnOnce(&mut Runtime) -> CallResult<T> + Send + 'static,
-    ) -> CallResult<T> {
+    pub(crate) async fn query(&self, query: impl FnOnce(&mut Runtime) -> CallResult + Send + 'static) -> CallResult {
         self.event_loop.query(query).await?
     }
 
@@ -109,30 +187,31 @@ impl CallHandler {
         handling.await?
     }
 
-    /// Returns the node's status. At a seed, the status includes the conditions of the keys on disk.
-    pub(super) async fn status(&self, explain: bool) -> CallResult<StatusView> {
-        let querying =
-            self.event_loop.query(move |runtime| (runtime.status(explain), runtime.own_catalog().ok().cloned()));
+    /// Returns the node's status. At a seed, the status includes warnings about the keys on disk.
+    async fn status(&self, explain: bool) -> CallResult {
+        let querying = self
+            .event_loop
+            .query(move |runtime| (Box::new(runtime.status(explain)), runtime.own_catalog().ok().cloned()));
         let (mut status, catalog) = querying.await?;
         if let Some(view) = catalog {
             let keys = self.event_loop.storage.keys.clone();
-            status.add_conditions(blocking(move || conditions::of_keys(&keys, &view.trusted, wall_clock())).await);
+            status.warnings.extend(blocking(move || ceremony::key_warnings(&keys, &view.trusted)).await);
         }
-        Ok(status)
+        Ok(ApiResponse::Status(status))
     }
 }
 
 impl Runtime {
     pub(crate) fn status(&self, explain: bool) -> StatusView {
         let now = self.now();
-        let mut status = StatusView {
+        StatusView {
             schema: Schema,
             role: self.config.role,
             standing: self.engine.role(),
             refused: self.engine.refused(),
             second_seed: self.engine.duplicate_seed(now),
             peer_id: self.peer_id.to_string(),
-            name: self.engine.name().cloned(),
+            name: self.config.settings.name.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             uptime_ms: now.mono_ms,
             listen: self.listening.borrow().clone(),
@@ -150,8 +229,7 @@ impl Runtime {
                 .collect(),
             transfer: traffic::totals(&self.engine, &self.counters, self.http_backend.throttle()),
             lifetime: self.lifetime.view.clone(),
-            conditions: Vec::new(),
-            warnings: Vec::new(),
+            warnings: self.warnings(),
             clock: Some(trust::clock(&self.engine, now)),
             signing: self.signing_view(),
             limits: traffic::limits(&self.engine),
@@ -159,9 +237,27 @@ impl Runtime {
             artifacts: traffic::artifacts(&self.engine, self.http_backend.throttle()),
             web_seeds: self.engine.web_seeds(now),
             failover: self.event_loop.lease.as_ref().map(|lease| lease.view()),
-        };
-        status.add_conditions(self.conditions_in_memory());
-        status
+        }
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        let mut warnings: Vec<String> = self.storage.store.warnings().to_vec();
+        warnings.extend(self.engine.refused().map(views::refusal_text));
+        warnings.extend(trust::warnings(&self.engine, self.now()));
+        warnings.extend(self.write_error.get().or_else(|| self.installs.write_error()));
+        warnings.extend(self.installs.gc_errors());
+        warnings.extend(self.notifier.errors());
+        if let Some(failover) = self.event_loop.lease.as_ref().map(|lease| lease.view()) {
+            let is_new = |error: &String| !warnings.iter().any(|warning| warning.contains(error));
+            warnings.extend(failover.bucket_error.clone().filter(is_new).into_iter().chain(failover.silences()));
+        }
+        warnings.extend(self.engine.subscriptions().iter().filter_map(Subscription::left_behind));
+        if self.config.role == NodeRole::Seed {
+            warnings.extend(self.pause_warnings());
+            warnings.extend(self.engine.expiry_warning(self.now().wall));
+            warnings.extend(self.engine.waiting_warning());
+        }
+        warnings
     }
 
     /// Finds the release of `version`. If no version is given, finds the release that `platform` would be offered. If

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 
 use updraft_api::fleet::{FleetRequest, FleetView};
 use updraft_api::messages::{ErrorBody, ErrorCode};
-use updraft_api::permission::CallerScope;
 use updraft_api::views::Schema;
 use updraft_config::NodeRole;
 use updraft_engine::fleet::registry::has_claimed;
@@ -80,12 +79,12 @@ impl Runtime {
     }
 
     /// The fleet summary with the machines that match a request.
-    pub(crate) fn search_fleet(&mut self, request: &FleetRequest, scope: &CallerScope) -> FleetView {
+    pub(crate) fn search_fleet(&mut self, request: &FleetRequest) -> FleetView {
         let mut summary = self.fleet();
         let now = self.now();
-        if scope.is_limited() {
-            summary.channels.retain(|row| scope.covers_channel(&row.product, &row.channel));
-            summary.paused.retain(|row| scope.covers_channel(&row.product, &row.channel));
+        if request.is_scoped() {
+            summary.channels.retain(|row| request.may_see(&row.product, &row.channel));
+            summary.paused.retain(|row| request.may_see(&row.product, &row.channel));
             // A machine counts once for each of these products.
             summary.states.clear();
             for row in summary.channels.iter().flat_map(|channel| &channel.counts) {
@@ -99,7 +98,6 @@ impl Runtime {
         }
         let none = BTreeMap::new();
         let fleet = FleetSnapshot {
-            scope,
             known: if own.is_empty() { self.engine.fleet() } else { &own },
             channels: self.engine.braked_catalog().map_or(&none, |view| &view.channels),
             contact: &|peer, node| self.engine.presence(peer, node, now.wall),

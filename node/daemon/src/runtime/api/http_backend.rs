@@ -11,12 +11,12 @@ use std::time::SystemTime;
 
 use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
-use updraft_config::{NodeRole, StartupConfig, SubscriptionConfig};
+use updraft_config::{NodeConfig, NodeRole, SubscriptionConfig};
 use updraft_engine::fleet::devices::{has_capacity, needs_refresh};
 use updraft_engine::io::{DeviceInput, DeviceKey, DeviceRecord, DeviceReport};
 use updraft_engine::metadata::catalog::CatalogView;
 use updraft_engine::transfer::web_seeds::MANIFEST_SUFFIX;
-use updraft_engine::{Engine, EngineSnapshot, UpdateClient};
+use updraft_engine::{Engine, UpdateClient};
 use updraft_gateway::feeds::hawkbit;
 use updraft_gateway::{
     DeviceFeedback, HealthReport, ServedRepository, TargetFile, UpdateOffer, UpdateQuery, UpdateResponse,
@@ -40,10 +40,12 @@ use crate::runtime::startup::open::{NodeStorage, wall_clock};
 /// The part of the node's state that the HTTP server reads and that changes while the node runs.
 #[derive(Debug, Default)]
 pub(crate) struct HttpSnapshot {
-    pub(crate) engine: EngineSnapshot,
+    pub(crate) view: Option<Arc<CatalogView>>,
     /// The admission policy; `None` until the engine has set one.
     pub(crate) admission: Option<Arc<AdmissionPolicy>>,
     pub(crate) devices: BTreeMap<DeviceKey, DeviceRecord>,
+    /// The labels of this node.
+    pub(crate) labels: Labels,
     pub(crate) metrics: Arc<Registry>,
 }
 
@@ -80,7 +82,7 @@ fn sites(subscriptions: &[SubscriptionConfig]) -> BTreeMap<String, Arc<ServedDir
 }
 
 impl HttpBackend {
-    pub(crate) fn new(event_loop: EventLoop, config: &StartupConfig, me: &PeerId) -> Self {
+    pub(crate) fn new(event_loop: EventLoop, config: &NodeConfig, me: &PeerId) -> Self {
         Self {
             storage: event_loop.storage.clone(),
             event_loop,
@@ -89,7 +91,7 @@ impl HttpBackend {
             trusts_loopback: config.trust_loopback,
             rollout_id: (config.role == NodeRole::Peer).then(|| me.as_bytes().to_vec()),
             sites: sites(&config.subscriptions),
-            snapshot: Mutex::default(),
+            snapshot: Mutex::new(HttpSnapshot { labels: config.settings.labels.clone(), ..HttpSnapshot::default() }),
             suspects: Mutex::default(),
             throttle: UploadThrottle::default(),
             platform: config.platform.clone(),
@@ -174,7 +176,7 @@ impl HttpBackend {
                 || is_unexpected() && !self.is_complete(release)
         };
         let (own_id, labels) = self.own_stage_keys();
-        let (id, labels) = caller.as_ref().map_or((own_id, labels), |id| (Some(id.as_bytes()), Arc::default()));
+        let (id, labels) = caller.as_ref().map_or((own_id, labels), |id| (Some(id.as_bytes()), Labels::new()));
         let mut offered = Vec::new();
         let mut out_of_date = None;
         for platform in platforms {
@@ -209,9 +211,9 @@ impl HttpBackend {
     }
 
     /// The id and the labels that decide the stage of a client without an id: those of this node, unless it is a seed.
-    fn own_stage_keys(&self) -> (Option<&[u8]>, Arc<Labels>) {
+    fn own_stage_keys(&self) -> (Option<&[u8]>, Labels) {
         let id = self.rollout_id.as_deref();
-        (id, id.map(|_| lock(&self.snapshot).engine.labels.clone()).unwrap_or_default())
+        (id, id.map(|_| lock(&self.snapshot).labels.clone()).unwrap_or_default())
     }
 
     /// Reports a device's input to the event loop, and waits until it is on disk. Returns `false` if the node is
@@ -243,7 +245,7 @@ impl HttpBackend {
     }
 
     pub(crate) fn view(&self) -> Option<Arc<CatalogView>> {
-        lock(&self.snapshot).engine.catalog.clone()
+        lock(&self.snapshot).view.clone()
     }
 
     /// The admission policy; `None` until the engine has set one.

@@ -6,8 +6,7 @@ use std::path::Path;
 
 use semver::Version;
 use tokio::sync::oneshot;
-use updraft_api::messages::{ErrorBody, ErrorCode, ProgressPhase, RequestProgress};
-use updraft_api::requests::MAX_REASON_BYTES;
+use updraft_api::messages::{ApiResponse, ErrorBody, ErrorCode, MAX_REASON_BYTES, ProgressPhase, RequestProgress};
 use updraft_api::results::{HoldRow, HoldView, InstallView};
 use updraft_api::views::Schema;
 use updraft_engine::install::{RequestResult, Subscription};
@@ -35,18 +34,11 @@ struct PendingInstall {
 
 impl CallHandler {
     /// Waits until an install or a rollback has ended.
-    async fn wait_for_install(&self, pending: PendingInstall) -> CallResult<InstallView> {
-        // The engine has accepted the request, which so has an effect even if it fails or the client leaves.
-        self.audit().await;
+    async fn wait_for_install(&self, pending: PendingInstall) -> CallResult {
         self.event_loop.poll_until_done(&self.reply, move |runtime| runtime.poll_install(&pending)).await
     }
 
-    pub(super) async fn install(
-        &self,
-        product: Product,
-        version: Option<Version>,
-        skip_rollout: bool,
-    ) -> CallResult<InstallView> {
+    pub(super) async fn install(&self, product: Product, version: Option<Version>, skip_rollout: bool) -> CallResult {
         let beginning = self.event_loop.run(move |runtime| {
             Box::pin(async move {
                 let pending = runtime.begin_request(&product, None, false);
@@ -62,7 +54,7 @@ impl CallHandler {
         result
     }
 
-    pub(super) async fn roll_back(&self, product: Product, options: RollbackOptions) -> CallResult<InstallView> {
+    pub(super) async fn roll_back(&self, product: Product, options: RollbackOptions) -> CallResult {
         let wanted = product.clone();
         let directories = self.event_loop.query(move |runtime| runtime.directories_of(&wanted)).await?;
         let storage = self.event_loop.storage.clone();
@@ -87,12 +79,7 @@ impl CallHandler {
 
     /// Sets a hold on a product if `reason` is given, and lifts the hold otherwise. A `version` of `None` means all
     /// versions.
-    pub(super) async fn hold(
-        &self,
-        product: Product,
-        version: Option<Version>,
-        reason: Option<String>,
-    ) -> CallResult<HoldView> {
+    pub(super) async fn hold(&self, product: Product, version: Option<Version>, reason: Option<String>) -> CallResult {
         if reason.as_ref().is_some_and(|reason| reason.len() > MAX_REASON_BYTES) {
             let body = ErrorBody::new(ErrorCode::Usage, format!("the reason is longer than {MAX_REASON_BYTES} bytes"));
             return Err(body.with_hint("give a shorter reason"));
@@ -112,7 +99,7 @@ impl CallHandler {
                 )
             })?;
         }
-        Ok(view)
+        Ok(ApiResponse::Hold(view))
     }
 }
 
@@ -167,7 +154,7 @@ impl Runtime {
     }
 
     /// Polls an install or a rollback for its progress or outcome.
-    fn poll_install(&self, pending: &PendingInstall) -> PollResult<InstallView> {
+    fn poll_install(&self, pending: &PendingInstall) -> PollResult<ApiResponse> {
         let PendingInstall { product, from, number, is_rollback } = pending;
         let subscriptions = self.engine.subscriptions().iter().filter(|s| s.spec.product == *product);
         let requested = subscriptions.filter_map(|subscription| {
@@ -211,7 +198,7 @@ impl Runtime {
         end: &RequestResult,
         from: Option<&str>,
         is_rollback: bool,
-    ) -> Result<InstallView, ErrorBody> {
+    ) -> Result<ApiResponse, ErrorBody> {
         let product = &subscription.spec.product;
         let installed = subscription.installed.as_ref().map(|installed| installed.version.to_string());
         let (code, text) = match end {
@@ -239,7 +226,7 @@ impl Runtime {
                 let product = product.clone();
                 let from = from.map(str::to_owned);
                 let to = installed.unwrap_or_default();
-                return Ok(InstallView { schema: Schema, product, directory, from, to });
+                return Ok(ApiResponse::Install(InstallView { schema: Schema, product, directory, from, to }));
             }
         };
         Err(ErrorBody::new(code, text).with_hint("updraft events shows the output of its commands"))

@@ -2,7 +2,6 @@
 
 use semver::Version;
 use updraft_api::messages::{ProgressPhase, RequestProgress};
-use updraft_api::permission::CallerScope;
 use updraft_api::views::{
     EquivocationView, GateVerdict, GateView, HeadView, PeerRow, PeersView, ReachabilityView, ReleaseRow, ReleasesView,
     RepositoryView, Schema, SubscriptionView, TransferProgress,
@@ -10,7 +9,7 @@ use updraft_api::views::{
 use updraft_engine::Engine;
 use updraft_engine::install::Subscription;
 use updraft_engine::install::plan::{Gate, OpenedBy, Plan, PlanVerdict};
-use updraft_engine::io::{InstallState, Now, PeerBan, ProgramFault};
+use updraft_engine::io::{InstallState, Now, ProgramFault};
 use updraft_engine::metadata::evidence::alarm;
 use updraft_engine::transfer::fetch::TransferView;
 use updraft_network::swarm::SwarmCounters;
@@ -23,6 +22,8 @@ use updraft_protocol::release::ReleaseNotes;
 use updraft_protocol::rollout::{ChannelPolicy, Offer};
 use updraft_protocol::ticket::fingerprint;
 use updraft_protocol::tuf::Freshness;
+
+use super::trust;
 
 fn gate(gate: &Gate) -> GateView {
     let verdict = match gate.opened_by() {
@@ -131,7 +132,7 @@ pub(crate) fn reason(engine: &Engine, subscription: &Subscription) -> Option<Str
     }
     let installed =
         if subscription.state() == InstallState::Committed { subscription.installed.as_ref() } else { None };
-    let how = installed.and_then(|installed| engine.describe_fetch(&subscription.spec.product, &installed.artifact));
+    let how = installed.and_then(|installed| engine.describe_fetch(&installed.artifact));
     let how = how.map(|how| format!("; {how}")).unwrap_or_default();
     Some(format!("{}{how}", subscription.reason)).filter(|reason| !reason.is_empty())
 }
@@ -202,13 +203,6 @@ pub(crate) fn reachability(engine: &Engine) -> ReachabilityView {
     }
 }
 
-/// Lists the bans of peers, the earliest to expire first.
-fn banned(engine: &Engine) -> Vec<PeerBan> {
-    let mut bans: Vec<PeerBan> = engine.bans().cloned().collect();
-    bans.sort_by(|one, other| (one.ends_at, &one.peer).cmp(&(other.ends_at, &other.peer)));
-    bans
-}
-
 pub(crate) fn peers(engine: &Engine, counters: &SwarmCounters, now: Now) -> PeersView {
     let rows = engine.peer_views().into_iter().map(|view| {
         let mut addresses = vec![view.session.address.clone()];
@@ -230,21 +224,17 @@ pub(crate) fn peers(engine: &Engine, counters: &SwarmCounters, now: Now) -> Peer
             score: -i64::from(view.session.faults),
         }
     });
-    PeersView { schema: Schema, peers: rows.collect(), banned: banned(engine) }
+    PeersView { schema: Schema, peers: rows.collect(), banned: trust::banned(engine) }
 }
 
-pub(crate) fn releases(engine: &Engine, product: Option<&Product>, scope: &CallerScope, now: Now) -> ReleasesView {
+pub(crate) fn releases(engine: &Engine, product: Option<&Product>, now: Now) -> ReleasesView {
     let Some(view) = engine.catalog() else { return ReleasesView { schema: Schema, releases: Vec::new() } };
     let mut rows: Vec<ReleaseRow> = view
         .releases
         .iter()
-        .filter(|release| scope.covers(&release.id.product))
         .filter(|release| product.is_none_or(|product| release.id.product == *product))
         .map(|release| {
-            let channels = view
-                .channels
-                .iter()
-                .filter(|((of, name), _)| *of == release.id.product && scope.covers_channel(of, name));
+            let channels = view.channels.iter().filter(|((of, _), _)| *of == release.id.product);
             let offers = channels.filter_map(|((_, channel), policy)| {
                 // An older offer that is good is only a fallback.
                 let is_newest = policy.newest_version() == Some(&release.id.version);

@@ -16,18 +16,19 @@ use updraft_engine::publish::signed::SignedMetadata;
 use updraft_platform::tasks::blocking;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::meta::MetaFile;
-use updraft_protocol::node_status::Label;
 use updraft_publisher::mirror::bucket::Bucket;
 use updraft_store::SignedSet;
-use updraft_store::state::keys::{self, Key};
 
 use super::backup::{BackupKey, LeaderInfo, SeedBackup, no_randomness, save_key, versions};
 use super::{BACKUP_PATH, BackupWriter, FailoverError, LeaderLease, LeaseClock, MAX_BACKUP_BYTES, OtherLeader};
 use crate::runtime::startup::open::{NodeStorage, OpenError, wall_clock};
 
-const ADDRESS_KEY: Key<Option<BucketAddress>> = keys::BUCKET.typed();
-pub(super) const POSITION_KEY: Key<(BucketAddress, Option<BackupPosition>)> = keys::BACKUP_POSITION.typed();
-const PREDECESSOR_KEY: Key<Option<LeaderInfo>> = keys::PREDECESSOR.typed();
+/// Database keys of the bucket's address, this seed's last two run ids, the position of its last backup, and the
+/// previous leader.
+const ADDRESS_KEY: &str = "bucket";
+const RUN_IDS_KEY: &str = "in_charge";
+pub(super) const POSITION_KEY: &str = "backup_position";
+const PREDECESSOR_KEY: &str = "taken_from";
 /// The file that is written to test whether the store supports conditional writes.
 const PROBE_PATH: &str = "seed/test";
 
@@ -47,23 +48,23 @@ pub(super) fn signed_set(storage: &NodeStorage) -> Result<SignedSet, OpenError> 
 /// Opens a node's data directory. Returns the storage, and the bucket's address if the node is a seed that shares a
 /// bucket. The storage is `None` if everything must be restored from the bucket.
 fn open_local(config: &NodeConfig) -> Result<(Option<NodeStorage>, Option<BucketAddress>), OpenError> {
-    let storage = match &config.startup.ticket {
-        Some(ticket) => NodeStorage::open(&config.startup.data_dir, Some(ticket)),
-        None => NodeStorage::open_existing(&config.startup.data_dir),
+    let storage = match &config.ticket {
+        Some(ticket) => NodeStorage::open(&config.data_dir, Some(ticket)),
+        None => NodeStorage::open_existing(&config.data_dir),
     };
-    let named = config.startup.bucket.as_ref().map(|bucket| bucket.0.clone());
+    let named = config.bucket.as_ref().map(|bucket| bucket.0.clone());
     match (storage, named) {
         (Ok(storage), _) if storage.ticket.is_some() => Ok((Some(storage), None)),
         (Ok(storage), Some(named)) => {
-            storage.state.put_fact(&ADDRESS_KEY, &named)?;
+            storage.state.put_fact(ADDRESS_KEY, &named)?;
             Ok((Some(storage), named))
         }
         // A seed remembers its bucket: without it, it could sign metadata that conflicts with another seed's.
         (Ok(storage), None) => {
-            let known = storage.state.fact(&ADDRESS_KEY)?.flatten();
+            let known = storage.state.fact::<Option<BucketAddress>>(ADDRESS_KEY)?.flatten();
             Ok((Some(storage), known))
         }
-        (Err(OpenError::NoRepository(_)), Some(Some(address))) if config.startup.role == NodeRole::Seed => {
+        (Err(OpenError::NoRepository(_)), Some(Some(address))) if config.role == NodeRole::Seed => {
             Ok((None, Some(address)))
         }
         (Err(error), _) => Err(error),
@@ -76,11 +77,6 @@ pub(in crate::runtime) async fn open(
     stop: &CancellationToken,
 ) -> Result<(NodeStorage, Option<LeaderLease>), FailoverError> {
     Box::pin(acquire(config, TakeoverPolicy::Never, stop)).await
-}
-
-/// Whether the stopped node is a seed that shares a bucket, so that even an offline start acquires the lease.
-pub fn shares_bucket(config: &NodeConfig) -> bool {
-    open_local(config).is_ok_and(|(_, bucket)| bucket.is_some())
 }
 
 fn no_bucket() -> FailoverError {
@@ -99,11 +95,11 @@ pub async fn import_key(config: &NodeConfig, text: &str) -> Result<(), FailoverE
     let local = config.clone();
     let (_, address) = blocking(move || open_local(&local)).await?;
     let address = address.ok_or_else(no_bucket)?;
-    let found = Bucket::open(&address, &config.startup.data_dir)?.read(BACKUP_PATH, MAX_BACKUP_BYTES).await?;
+    let found = Bucket::open(&address, &config.data_dir)?.read(BACKUP_PATH, MAX_BACKUP_BYTES).await?;
     let no_backup = || FailoverError::Refused(format!("{address} has no backup of a seed that this key could open"));
     let found = found.ok_or_else(no_backup)?;
     blocking(move || key.decrypt::<SeedBackup>(&found.bytes).map(drop)).await?;
-    save_key(&config.startup.data_dir, text)
+    save_key(&config.data_dir, text)
 }
 
 /// Forces a failover: makes this seed the leader, and creates its data directory if needed. The seed can then be
@@ -129,12 +125,12 @@ pub async fn stand_by(config: &NodeConfig) -> Result<(), FailoverError> {
 }
 
 /// The name by which the other seeds know this one.
-pub(super) fn seed_name(name: Option<&Label>) -> String {
-    name.map_or_else(|| "without a name".to_owned(), ToString::to_string)
+pub(super) fn seed_name(config: &NodeConfig) -> String {
+    config.settings.name.as_ref().map_or_else(|| "without a name".to_owned(), ToString::to_string)
 }
 
 pub(super) fn takeover_timeout_ms(config: &NodeConfig) -> Option<u64> {
-    config.startup.take_over_after.map(|timeout| u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX))
+    config.take_over_after.map(|timeout| u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX))
 }
 
 async fn acquire(
@@ -146,9 +142,9 @@ async fn acquire(
     let (storage, address) = match blocking(move || open_local(&local)).await? {
         (Some(storage), None) => return Ok((storage, None)),
         (storage, Some(address)) => (storage, address),
-        (None, None) => return Err(OpenError::NoRepository(config.startup.data_dir.clone()).into()),
+        (None, None) => return Err(OpenError::NoRepository(config.data_dir.clone()).into()),
     };
-    let bucket = Arc::new(Bucket::open(&address, &config.startup.data_dir)?);
+    let bucket = Arc::new(Bucket::open(&address, &config.data_dir)?);
     let opened = storage.clone();
     let location = address.clone();
     let directory = blocking(move || opened.map(|storage| directory_state(&storage, &location)).transpose()).await?;
@@ -184,9 +180,9 @@ async fn acquire(
 }
 
 fn directory_state(storage: &NodeStorage, address: &BucketAddress) -> Result<DirectoryState, OpenError> {
-    let position = storage.state.fact(&POSITION_KEY)?;
+    let position = storage.state.fact::<(BucketAddress, Option<BackupPosition>)>(POSITION_KEY)?;
     Ok(DirectoryState {
-        runs: storage.state.fact(&keys::RUN_IDS)?.unwrap_or_default(),
+        runs: storage.state.fact(RUN_IDS_KEY)?.unwrap_or_default(),
         versions: versions(&signed_set(storage)?),
         position: position.filter(|(bucket, _)| bucket == address).and_then(|(_, position)| position),
     })
@@ -230,16 +226,14 @@ impl SeedCandidate {
                 let other = OtherLeader { leader, address, repository: backup.repository };
                 return Err(FailoverError::NotLeader(Box::new(other)));
             }
-            ElectionStep::NoRepository => {
-                return Err(OpenError::NoRepository(self.config.startup.data_dir.clone()).into());
-            }
+            ElectionStep::NoRepository => return Err(OpenError::NoRepository(self.config.data_dir.clone()).into()),
         }
         Ok(None)
     }
 
     async fn read(&mut self) -> Result<Option<StoredBackup<FullBackup>>, FailoverError> {
         let Some(found) = self.bucket.read(BACKUP_PATH, MAX_BACKUP_BYTES).await? else { return Ok(None) };
-        let data_dir = self.config.startup.data_dir.clone();
+        let data_dir = self.config.data_dir.clone();
         let backup = blocking(move || BackupKey::open(&data_dir, false)?.decrypt::<SeedBackup>(&found.bytes)).await;
         // A standby outlives a damaged backup, which an operator or the leader may replace.
         let is_standby = self.is_standby();
@@ -278,13 +272,12 @@ impl SeedCandidate {
         let storage = self.storage.take();
         let is_start = self.policy == TakeoverPolicy::Never;
         let (writer, signed, predecessor) = blocking(move || {
-            let key = BackupKey::open(&config.startup.data_dir, is_first)?;
+            let key = BackupKey::open(&config.data_dir, is_first)?;
             let storage = update_directory(&config, storage, &update, &key)?;
             let predecessor = save_claim(&storage, &address, &saved, is_start)?;
             let signed = Arc::new(signed_set(&storage)?);
-            let name = Arc::new(std::sync::Mutex::new(seed_name(config.settings.name.as_ref())));
-            let writer =
-                BackupWriter { storage, key, data_dir: config.startup.data_dir, name, archive: Arc::default() };
+            let name = seed_name(&config);
+            let writer = BackupWriter { storage, key, data_dir: config.data_dir, name, archive: Arc::default() };
             Ok::<_, FailoverError>((writer, signed, predecessor))
         })
         .await?;
@@ -319,16 +312,16 @@ fn update_directory(
         };
         // An open directory is locked.
         storage = None;
-        backup.restore(&config.startup.data_dir, &archived)?;
+        backup.restore(&config.data_dir, &archived)?;
     }
-    let storage = storage.map_or_else(|| NodeStorage::open_existing(&config.startup.data_dir), Ok)?;
+    let storage = storage.map_or_else(|| NodeStorage::open_existing(&config.data_dir), Ok)?;
     match update {
         DirectoryUpdate::Keep => {}
         DirectoryUpdate::SaveSet((backup, _)) => {
             storage.store.save_signed(&storage.metadata, &backup.signed).map_err(OpenError::from)?;
         }
         DirectoryUpdate::Restore((backup, _)) => {
-            storage.state.put_fact(&PREDECESSOR_KEY, &Some(backup.holder.clone())).map_err(OpenError::from)?;
+            storage.state.put_fact(PREDECESSOR_KEY, &Some(&backup.holder)).map_err(OpenError::from)?;
         }
     }
     Ok(storage)
@@ -341,12 +334,12 @@ fn save_claim(
     directory: &DirectoryState,
     is_start: bool,
 ) -> Result<Option<LeaderInfo>, OpenError> {
-    storage.state.put_fact(&ADDRESS_KEY, &Some(address.clone()))?;
-    storage.state.put_fact(&keys::RUN_IDS, &directory.runs)?;
-    storage.state.put_fact(&POSITION_KEY, &(address.clone(), directory.position))?;
-    let predecessor = storage.state.fact(&PREDECESSOR_KEY)?.flatten();
+    storage.state.put_fact(ADDRESS_KEY, &Some(address))?;
+    storage.state.put_fact(RUN_IDS_KEY, &directory.runs)?;
+    storage.state.put_fact(POSITION_KEY, &(address, directory.position))?;
+    let predecessor = storage.state.fact::<Option<LeaderInfo>>(PREDECESSOR_KEY)?.flatten();
     if is_start {
-        storage.state.put_fact(&PREDECESSOR_KEY, &None)?;
+        storage.state.put_fact(PREDECESSOR_KEY, &None::<LeaderInfo>)?;
     }
     Ok(predecessor)
 }

@@ -25,13 +25,14 @@ use updraft_protocol::members::ArtifactKey;
 use updraft_protocol::time::UtcTime;
 use updraft_publisher::mirror::{ByteStream, MirrorSource, MirrorTarget};
 use updraft_store::SignedSet;
-use updraft_store::state::keys::UNLISTED_FILES;
 
 use super::LeaderLease;
 use crate::runtime::startup::open::{NodeStorage, wall_clock};
 
 /// The bucket path of the timestamp, the only repository file that is ever replaced.
 const TIMESTAMP: &str = "metadata/timestamp.json";
+/// Database key of the list of bucket files that no metadata names any more, each with the time since when.
+const UNLISTED_KEY: &str = "bucket_left";
 /// Time for which a file stays in the bucket after the metadata stops listing it, in seconds. Machines may still be
 /// downloading the file.
 const RETENTION_S: i64 = 7 * 86_400;
@@ -65,7 +66,7 @@ impl<'a> BucketUpload<'a> {
         let mut unlisted = std::mem::take(&mut *lock(&self.unlisted));
         let state = self.lease.writer.storage.state.clone();
         let reading = state.clone();
-        let known = blocking(move || reading.fact(&UNLISTED_FILES)).await;
+        let known = blocking(move || reading.fact::<BTreeMap<String, UtcTime>>(UNLISTED_KEY)).await;
         let known = known.map_err(io::Error::other)?.unwrap_or_default();
         let now = wall_clock();
         for (path, since) in &mut unlisted {
@@ -78,7 +79,7 @@ impl<'a> BucketUpload<'a> {
             unlisted.remove(&path);
         }
         if unlisted != known {
-            blocking(move || state.put_fact(&UNLISTED_FILES, &unlisted)).await.map_err(io::Error::other)?;
+            blocking(move || state.put_fact(UNLISTED_KEY, &unlisted)).await.map_err(io::Error::other)?;
         }
         Ok(())
     }

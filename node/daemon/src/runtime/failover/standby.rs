@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use updraft_api::ApiCall;
 use updraft_api::failover::{FailoverRole, FailoverView};
-use updraft_api::operations::{ApiRequest, ApiResponse};
+use updraft_api::messages::{ApiRequest, ApiResponse};
 use updraft_api::server::ApiServer;
 use updraft_api::views::StatusView;
 use updraft_config::NodeConfig;
@@ -57,7 +57,7 @@ pub async fn serve_standby(config: &NodeConfig, other: &OtherLeader, stop: &Canc
         others: monitor.seeds().to_vec(),
     });
     let polling = async {
-        let bucket = Bucket::open(&other.address, &config.startup.data_dir).expect("the election has opened it");
+        let bucket = Bucket::open(&other.address, &config.data_dir).expect("the election has opened it");
         loop {
             let leader = exchange_heartbeats(config, &bucket).await;
             lock(&view).bucket_error = leader.as_ref().err().map(ToString::to_string);
@@ -76,14 +76,14 @@ pub async fn serve_standby(config: &NodeConfig, other: &OtherLeader, stop: &Canc
         while let Some(ApiCall { request, reply, .. }) = called.recv().await {
             let status = StatusView::of_standby(config, other.repository, clock.now(), lock(&view).clone());
             reply.finish(match request {
-                ApiRequest::Status(_) => Ok(ApiResponse::Status(Box::new(status))),
+                ApiRequest::Status { .. } => Ok(ApiResponse::Status(Box::new(status))),
                 _ => Err(failure("this seed is a standby, and another seed is the leader")
                     .with_hint("run this at the leader, which `updraft status` names")),
             });
         }
     };
     let serving = async {
-        match ApiServer::bind(&config.startup.data_dir) {
+        match ApiServer::bind(&config.data_dir) {
             Ok(server) => server.run(calls, Router::new(), stop.clone()).await,
             Err(error) => tracing::warn!(%error, "this standby does not answer `updraft status`"),
         }
@@ -96,8 +96,8 @@ pub async fn serve_standby(config: &NodeConfig, other: &OtherLeader, stop: &Canc
 async fn exchange_heartbeats(config: &NodeConfig, bucket: &Bucket) -> io::Result<SeedHeartbeat> {
     let found = bucket.read(BACKUP_PATH, MAX_BACKUP_BYTES).await?;
     let found = found.ok_or_else(|| io::Error::other("the bucket has no backup of a leader"))?;
-    let data_dir = config.startup.data_dir.clone();
-    let own = SeedHeartbeat { name: seed_name(config.settings.name.as_ref()), at: wall_clock() };
+    let data_dir = config.data_dir.clone();
+    let own = SeedHeartbeat { name: seed_name(config), at: wall_clock() };
     let path = heartbeat_path(&own.name);
     let opening = blocking(move || {
         let key = BackupKey::open(&data_dir, false)?;
@@ -124,7 +124,7 @@ impl LeaderLease {
     pub(super) async fn watch_standbys(&self, event_loop: &EventLoop) {
         let interval = Duration::from_millis(lock(&self.state).heartbeat_ms());
         // This seed may have been a standby itself.
-        let mut obsolete = vec![lock(&self.writer.name).clone()];
+        let mut obsolete = vec![self.writer.name.clone()];
         loop {
             while let Some(name) = obsolete.last()
                 && self.bucket.remove(&heartbeat_path(name)).await.is_ok()

@@ -2,9 +2,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 use updraft_api::members::RevokeRequest;
-use updraft_api::messages::{ErrorBody, ErrorCode, PublishRequest};
-use updraft_api::operations::ApiRequest;
-use updraft_api::requests::{ReleasesRequest, StatusRequest, TrustMetadataRequest};
+use updraft_api::messages::{ApiRequest, ErrorBody, ErrorCode, PublishRequest};
 use updraft_config::{NodeConfig, NodeRole};
 use updraft_engine::io::NodeRecord;
 use updraft_protocol::peer::PeerId;
@@ -40,12 +38,13 @@ impl SeedPair {
     }
 
     fn config(&self, name: &str) -> NodeConfig {
-        let mut config = NodeConfig::new(&self.directory(name), NodeRole::Seed).expect("defaults are valid");
-        config.startup.bucket = Some(self.store.bucket().parse().expect("an address"));
-        config.startup.listen = vec!["/ip4/127.0.0.1/tcp/0".to_owned()];
-        config.startup.http = None;
-        config.startup.adopt_wait_seconds = 0;
-        config
+        NodeConfig {
+            bucket: Some(self.store.bucket().parse().expect("an address")),
+            listen: vec!["/ip4/127.0.0.1/tcp/0".to_owned()],
+            http: None,
+            adopt_wait_seconds: 0,
+            ..NodeConfig::new(&self.directory(name), NodeRole::Seed).expect("defaults are valid")
+        }
     }
 
     async fn start(&self, name: &str) -> RunningNode {
@@ -69,7 +68,7 @@ impl SeedPair {
         std::fs::write(&file, version.repeat(1_000)).expect("writable");
         let version = version.parse().expect("a version");
         let request = PublishRequest::new(file, "app".parse().expect("a name"), version, 3);
-        seed.request(ApiRequest::Publish(request)).await
+        seed.request(ApiRequest::Publish(Box::new(request))).await
     }
 
     /// The version of the timestamp that members see.
@@ -81,7 +80,7 @@ impl SeedPair {
 }
 
 async fn releases(seed: &RunningNode) -> Vec<String> {
-    let view: Value = seed.request(ApiRequest::Releases(ReleasesRequest { product: None })).await.expect("answered");
+    let view: Value = seed.request(ApiRequest::Releases { product: None }).await.expect("answered");
     let releases = view["releases"].as_array().expect("a list").iter();
     let mut versions: Vec<_> =
         releases.map(|release| release["version"].as_str().expect("a version").to_owned()).collect();
@@ -179,12 +178,11 @@ async fn a_standby_takes_over_from_a_silent_leader() {
     let one = pair.start("one").await;
     pair.copy_key().await;
     other_leader(start(pair.config("two")).await.expect_err("another seed is the leader"));
-    let mut config = pair.config("two");
-    config.startup.take_over_after = Some(Duration::from_millis(400));
+    let config = NodeConfig { take_over_after: Some(Duration::from_millis(400)), ..pair.config("two") };
     pair.stop("one", one).await;
     stand_by(&config).await.expect("taken over");
     let two = start(config).await.expect("it is the leader now");
-    let status: Value = two.request(ApiRequest::Status(StatusRequest { explain: false })).await.expect("answered");
+    let status: Value = two.request(ApiRequest::Status { explain: false }).await.expect("answered");
     assert_eq!(status["signing"]["state"], "ready", "{status}");
     pair.stop("two", two).await;
 }
@@ -200,7 +198,7 @@ async fn a_seed_whose_backup_was_deleted_signs_once_the_operator_trusts_its_meta
     let one = pair.start("one").await;
     let refused = pair.publish(&one, "1.1.0").await.expect_err("another seed may have signed");
     assert_eq!(refused.code, ErrorCode::BlockedByPolicy);
-    let _: Value = one.request(ApiRequest::TrustMetadata(TrustMetadataRequest {})).await.expect("trusted");
+    let _: Value = one.request(ApiRequest::TrustMetadata {}).await.expect("trusted");
     pair.stop("one", one).await;
     let one = pair.start("one").await;
     pair.publish(&one, "1.1.0").await.expect("published");
@@ -308,8 +306,7 @@ async fn a_wrong_backup_key_does_not_replace_the_existing_one() {
         assert_eq!(std::fs::read(&file).expect("still there"), right);
     }
     let elsewhere = pair.store.bucket().replace("updates?", "updates/elsewhere?");
-    let mut config = pair.config("one");
-    config.startup.bucket = Some(elsewhere.parse().expect("an address"));
+    let config = NodeConfig { bucket: Some(elsewhere.parse().expect("an address")), ..pair.config("one") };
     import_key(&config, &"0".repeat(64)).await.expect_err("there is no backup");
     assert_eq!(std::fs::read(&file).expect("still there"), right);
 }
@@ -317,8 +314,7 @@ async fn a_wrong_backup_key_does_not_replace_the_existing_one() {
 #[tokio::test]
 async fn a_seed_without_a_bucket_needs_no_lease() {
     let pair = SeedPair::new().await;
-    let mut config = pair.config("one");
-    config.startup.bucket = None;
+    let config = NodeConfig { bucket: None, ..pair.config("one") };
     pair.stop("one", start_offline(config).await.expect("started")).await;
     assert_eq!(pair.store.paths(), Vec::<String>::new());
     assert!(!pair.directory("one").join("bucket.key").exists());

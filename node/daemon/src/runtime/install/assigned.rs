@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use updraft_api::views::SubscriptionView;
-use updraft_config::{NodeRole, StartupConfig, SubscriptionConfig};
+use updraft_config::{NodeConfig, NodeRole, SubscriptionConfig};
 use updraft_engine::install::{Builds, Recovered, SubscriptionSpec, release_dir};
 use updraft_engine::publish::policy::ITSELF;
 use updraft_installer::InstallDir;
@@ -19,12 +19,7 @@ type AssignedInstall = (SubscriptionConfig, Recovered);
 
 /// Resolves an assignment to a subscription and recovers its state. An error says why this machine does not install the
 /// product.
-fn resolve(
-    config: &StartupConfig,
-    db: &StateDb,
-    product: &Product,
-    channel: &Channel,
-) -> Result<AssignedInstall, String> {
+fn resolve(config: &NodeConfig, db: &StateDb, product: &Product, channel: &Channel) -> Result<AssignedInstall, String> {
     let subscription = config.assigned_subscription(product, channel)?;
     let directory = subscription.directory.clone().unwrap_or_default();
     let activation = subscription.settings.clone();
@@ -37,7 +32,7 @@ fn resolve(
 /// Loads the products that were assigned to this machine in the node's last run. `own` lists the install directories of
 /// locally configured subscriptions; an assignment that uses such a directory is dropped.
 pub(crate) fn load_assigned(
-    config: &StartupConfig,
+    config: &NodeConfig,
     state: &StateDb,
     own: &[PathBuf],
 ) -> Result<Vec<AssignedInstall>, StateError> {

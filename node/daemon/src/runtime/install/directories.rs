@@ -26,7 +26,6 @@ use updraft_platform::tasks::spawn_blocking;
 use updraft_protocol::node_status::{Label, Labels};
 use updraft_protocol::release::Release;
 use updraft_store::ArtifactHandle;
-use updraft_store::state::keys::MOUNT_POINTS;
 
 use self::commands::CommandRunner;
 use super::disk_state;
@@ -44,6 +43,8 @@ mod removal;
 const QUEUE_CAPACITY: usize = 256;
 /// Maximum number of install directories that unpack a release at the same time.
 const MAX_UNPACKING: usize = 1;
+/// Prefix of the database keys that record the mount point of each install directory.
+const MOUNT_KEY_PREFIX: &str = "mounted:";
 /// Interval at which a directory that waits to unpack checks whether the release is still wanted.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -258,9 +259,9 @@ impl InstallWorker {
     /// Returns an error message if the install directory's file system is not mounted yet. Mounting it later would hide
     /// anything written now.
     fn missing_disk(&self) -> Option<String> {
-        let key = MOUNT_POINTS.key(Path::new(&self.directory));
+        let key = format!("{MOUNT_KEY_PREFIX}{}", self.directory);
         let now = mounts::point_of(Path::new(&self.directory)).ok()?.display().to_string();
-        let before = self.storage.state.fact(&key).ok()?;
+        let before: Option<String> = self.storage.state.fact(&key).ok()?;
         match before {
             Some(before) if before == now => None,
             Some(before) if !self.install_dir.exists() && Path::new(&before).starts_with(&now) => Some(format!(

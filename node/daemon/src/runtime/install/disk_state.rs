@@ -6,12 +6,16 @@
 
 use std::path::Path;
 
-use updraft_engine::io::{ActivationSettings, DiskState, HealthProbe, ProgramFault};
+use updraft_engine::io::{ActivationSettings, DiskState, HealthProbe, ProgramFault, StartMethod};
 use updraft_installer::launch_record::{LaunchRecord, RECORD_NAME};
-use updraft_installer::{InstallDir, Service, left_running};
+use updraft_installer::{InstallDir, left_running};
 use updraft_platform::machine;
 use updraft_store::state::StateDb;
-use updraft_store::state::keys::{LEFT_RUNNING, REBOOTS};
+
+/// Prefix of the database keys that record the commands that leave a program running.
+const KEY_PREFIX: &str = "left-running:";
+/// Prefix of the database keys that record the last request for a reboot: the tree, and the boot that it was to end.
+const REBOOT_KEY_PREFIX: &str = "reboot:";
 
 /// Reads the state of the install directory `root`.
 pub(crate) fn read(state: &StateDb, root: &Path, settings: &ActivationSettings) -> DiskState {
@@ -21,12 +25,9 @@ pub(crate) fn read(state: &StateDb, root: &Path, settings: &ActivationSettings) 
     let failure = LaunchRecord::read(&root.join(RECORD_NAME)).failure;
     DiskState {
         trees: directory.release_names().into_iter().flatten().collect(),
-        started_this_node: activation.is_some_and(|activation| {
-            if activation.capabilities().reboots {
-                has_rebooted(state, root, current.as_deref())
-            } else {
-                Service::new(root, activation).started_this_process()
-            }
+        started_this_node: activation.is_some_and(|activation| match activation.starter {
+            StartMethod::Reboot(_) => has_rebooted(state, root, current.as_deref()),
+            _ => updraft_installer::started_this_process(root, activation),
         }),
         launch_failure: failure.map(|failure| (failure.release, failure.reason)),
         program: current.as_deref().and_then(|current| program_fault(state, root, current, settings)),
@@ -36,9 +37,8 @@ pub(crate) fn read(state: &StateDb, root: &Path, settings: &ActivationSettings) 
 
 fn program_fault(state: &StateDb, root: &Path, current: &str, settings: &ActivationSettings) -> Option<ProgramFault> {
     let leaves_program = settings.activation.as_ref().is_some_and(|activation| {
-        let remembered = || state.fact(&LEFT_RUNNING.key(root)).ok().flatten();
-        activation.capabilities().detaches_program
-            && remembered().is_some_and(|command| activation.command() == Some(&command))
+        let remembered = || state.fact(&key(root)).ok().flatten().map(StartMethod::Command);
+        matches!(activation.starter, StartMethod::Command(_)) && remembered().as_ref() == Some(&activation.starter)
     });
     let is_checked = settings.health.as_ref().is_some_and(|health| health.check != HealthProbe::Node);
     let running = (leaves_program || is_checked).then(|| left_running(root))?;
@@ -66,7 +66,7 @@ fn boot_id() -> String {
 
 /// Saves that the machine is about to reboot into the current release of `root`.
 pub(crate) fn remember_reboot(state: &StateDb, root: &Path) {
-    let key = REBOOTS.key(root);
+    let key = format!("{REBOOT_KEY_PREFIX}{}", root.display());
     if let Err(error) = state.put_fact(&key, &(InstallDir::new(root).current(), boot_id())) {
         tracing::warn!(%error, "the machine will reboot once more");
     }
@@ -74,7 +74,8 @@ pub(crate) fn remember_reboot(state: &StateDb, root: &Path) {
 
 /// Whether the machine has booted since the node requested a reboot into the tree `current`.
 fn has_rebooted(state: &StateDb, root: &Path, current: Option<&str>) -> bool {
-    let requested = state.fact(&REBOOTS.key(root)).ok().flatten();
+    let requested: Option<(Option<String>, String)> =
+        state.fact(&format!("{REBOOT_KEY_PREFIX}{}", root.display())).ok().flatten();
     requested.is_some_and(|(tree, boot)| tree.as_deref() == current && boot != boot_id())
 }
 
@@ -82,8 +83,12 @@ fn has_rebooted(state: &StateDb, root: &Path, current: Option<&str>) -> bool {
 pub(crate) fn remember_program(state: &StateDb, root: &Path, command: &[String]) {
     // A command that left nothing running is neither remembered nor forgotten: its program may have crashed at once.
     if !left_running(root).is_empty()
-        && let Err(error) = state.put_fact(&LEFT_RUNNING.key(root), &command.to_vec())
+        && let Err(error) = state.put_fact(&key(root), command)
     {
         tracing::warn!(%error, "a program that was started will not be started again with the node");
     }
+}
+
+fn key(root: &Path) -> String {
+    format!("{KEY_PREFIX}{}", root.display())
 }

@@ -1,7 +1,7 @@
 //! `updraft verify`: the files of each install directory are verified by a job on that directory's own thread.
 
 use tokio::sync::oneshot;
-use updraft_api::messages::ErrorBody;
+use updraft_api::messages::{ApiResponse, ErrorBody};
 use updraft_api::results::{VerifyRow, VerifyView};
 use updraft_api::views::Schema;
 use updraft_engine::io::TreeInspection;
@@ -22,7 +22,7 @@ struct PendingVerify {
 
 impl CallHandler {
     /// Verifies every installed file of a product. Damage is repaired afterwards.
-    pub(crate) async fn verify(&self, product: Product) -> CallResult<VerifyView> {
+    pub(crate) async fn verify(&self, product: Product) -> CallResult {
         let wanted = product.clone();
         let beginning = self.event_loop.run(move |runtime| Box::pin(async move { runtime.verify(&wanted).await }));
         let mut installs = Vec::new();
@@ -33,7 +33,7 @@ impl CallHandler {
             let foreign = found.foreign;
             installs.push(VerifyRow { directory: directory.into(), version, damage, changed, foreign });
         }
-        Ok(VerifyView { schema: Schema, product, installs })
+        Ok(ApiResponse::Verify(VerifyView { schema: Schema, product, installs }))
     }
 }
 

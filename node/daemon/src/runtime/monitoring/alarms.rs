@@ -1,9 +1,12 @@
-//! Formats alarms for the notifier, and raises the one about a second seed.
+//! Formats alarms for the notifier, and raises those about expiring metadata and a second seed.
+
+use std::time::Duration;
 
 use serde_json::json;
-use updraft_api::messages::{self};
+use updraft_api::messages::{self, ApiResponse};
 use updraft_api::results::TestAlarmView;
 use updraft_api::views::Schema;
+use updraft_config::NodeRole;
 use updraft_engine::io::{EventKind, NodeEvent};
 use updraft_http::http_client::LazyClient;
 use updraft_platform::tasks::spawn;
@@ -12,7 +15,26 @@ use updraft_protocol::node_status::Label;
 use crate::notifier::{AlarmMessage, send};
 use crate::runtime::Runtime;
 use crate::runtime::api::calls::{CallHandler, CallResult, failure};
+use crate::runtime::publishing::ceremony;
 use crate::runtime::startup::open::wall_clock;
+
+/// Interval between two reminders of expiring metadata.
+const REMINDER_INTERVAL: Duration = Duration::from_secs(7 * 86_400);
+/// Interval between two checks for expiring metadata, while none expires soon.
+const CHECK_INTERVAL: Duration = Duration::from_secs(86_400);
+/// Delay before the first check for expiring metadata. A seed that was off for a long time first renews some metadata
+/// by itself.
+const INITIAL_DELAY: Duration = Duration::from_secs(300);
+
+/// The uptime at which to check next for expiring metadata.
+#[derive(Debug)]
+pub(crate) struct NextExpiryCheck(Duration);
+
+impl Default for NextExpiryCheck {
+    fn default() -> Self {
+        Self(INITIAL_DELAY)
+    }
+}
 
 /// Escapes text for a chat service, where `<` begins a link or a mention of everybody. Alarms contain untrusted text,
 /// because machines choose their own names.
@@ -29,7 +51,7 @@ pub(crate) fn alarm(name: Option<&Label>, event: &messages::EventView) -> AlarmM
 
 impl CallHandler {
     /// Sends one test alarm to each configured `[[notify]]` target.
-    pub(crate) async fn test_alarm(&self) -> CallResult<TestAlarmView> {
+    pub(crate) async fn test_alarm(&self) -> CallResult {
         let making = self.event_loop.query(|runtime| {
             let config = &runtime.config;
             if config.notify.is_empty() {
@@ -38,7 +60,7 @@ impl CallHandler {
             }
             let text = "this is a test: alarms of this node arrive here".to_owned();
             let event = NodeEvent { kind: EventKind::Alarm, product: None, version: None, peer: None, text };
-            let alarm = alarm(runtime.engine.name(), &runtime.events.add(&event, &runtime.actor, wall_clock()));
+            let alarm = alarm(config.settings.name.as_ref(), &runtime.events.add(&event, &runtime.actor, wall_clock()));
             Ok((config.notify.clone(), config.data_dir.clone(), alarm))
         });
         let (targets, directory, alarm) = making.await??;
@@ -49,7 +71,37 @@ impl CallHandler {
                 Err(reason) => view.failed.push(format!("{target}: {reason}")),
             }
         }
-        Ok(view)
+        Ok(ApiResponse::TestAlarm(view))
+    }
+}
+
+impl Runtime {
+    /// Warns a seed's operator of metadata that expires soon.
+    pub(crate) fn warn_of_expiry(&mut self) {
+        let uptime = self.started.elapsed();
+        if self.config.role != NodeRole::Seed {
+            return;
+        }
+        let Some(view) = self.engine.catalog() else { return };
+        if uptime < self.expiry.0 {
+            return;
+        }
+        let view = view.clone();
+        self.expiry.0 = uptime + CHECK_INTERVAL;
+        self.read_then(
+            move |storage| ceremony::expiry_warnings(&storage.keys, &view.trusted),
+            move |runtime, warnings| {
+                Box::pin(async move {
+                    if !warnings.is_empty() {
+                        runtime.expiry.0 = uptime + REMINDER_INTERVAL;
+                    }
+                    for text in warnings {
+                        let kind = EventKind::ExpiresSoon;
+                        runtime.emit(NodeEvent { kind, product: None, version: None, peer: None, text }).await;
+                    }
+                })
+            },
+        );
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use updraft_api::messages::{self};
+use updraft_api::messages::{self, ApiResponse};
 use updraft_api::reply::ReplySender;
 use updraft_engine::io::{Actor, EventKind, NodeEvent, eviction};
 use updraft_protocol::text::is_printable;
@@ -85,6 +85,8 @@ impl EventLog {
         }
         if follow {
             self.followers.push(reply);
+        } else {
+            reply.finish(Ok(ApiResponse::Done {}));
         }
     }
 }

@@ -18,7 +18,7 @@ use updraft_gateway::ServedRepository as _;
 use updraft_protocol::names::{Channel, Product};
 use updraft_protocol::rollout::{ChannelPolicy, Offer};
 
-use crate::conditions;
+use crate::doctor;
 use crate::runtime::Runtime;
 use crate::runtime::publishing::halts::is_stopped;
 use crate::runtime::transfer::traffic;
@@ -122,12 +122,6 @@ impl Runtime {
             &[("committed", events.installs_committed), ("rolled_back", events.installs_rolled_back)],
         );
         metrics.counters("installs", "Installs that ended, by outcome", installs);
-        let mut counts: BTreeMap<MetricLabels, u64> = BTreeMap::new();
-        for condition in self.conditions() {
-            let labels = vec![("kind", condition.kind.to_string()), ("severity", condition.severity.to_string())];
-            *counts.entry(labels).or_default() += 1;
-        }
-        metrics.gauges("conditions", "Problems that `updraft status` lists", counts.into_iter().collect());
     }
 
     fn transfer_metrics(&self, metrics: &mut MetricsBuilder) {
@@ -265,7 +259,7 @@ impl Runtime {
         });
         metrics.gauges("release_halted", "1 for each halted release that a channel still lists", halted.collect());
         let now = self.now().wall;
-        let expiry = conditions::expiries(&view.trusted)
+        let expiry = doctor::expiries(&view.trusted)
             .map(|(role, expires)| (vec![("role", role.to_string())], ConstGauge::new(expires.seconds_since(now))));
         let help = "Time until the metadata of a role expires; negative afterwards";
         metrics.add("role_expires_in_seconds", help, LabelledSeries(expiry.collect()));

@@ -8,15 +8,45 @@ use updraft_api::views::Schema;
 use updraft_engine::io::{EventKind, NodeEvent};
 use updraft_engine::metadata::catalog::CatalogView;
 use updraft_engine::publish::draft::DraftError;
+use updraft_engine::publish::draft::is_online;
 use updraft_platform::access;
 use updraft_platform::bounded;
 use updraft_protocol::limits::MAX_CEREMONY_BYTES;
 use updraft_protocol::time::UtcTime;
-use updraft_protocol::tuf::{Ceremony, CeremonyChange, CeremonyError, RoleName};
+use updraft_protocol::tuf::{Ceremony, CeremonyChange, CeremonyError, RoleName, TrustedMetadata};
 use updraft_publisher::ceremony::{self, ChangeError};
 use updraft_publisher::keys::KeyStore;
 
 use super::signing::SignedChange;
+use crate::doctor::{self, FindingList, Severity};
+use crate::runtime::startup::open::wall_clock;
+
+/// Warnings about a seed's keys and metadata, for `status`.
+pub(crate) fn key_warnings(keys: &KeyStore, trusted: &TrustedMetadata) -> Vec<String> {
+    let mut findings = FindingList::default();
+    doctor::check_offline_keys(keys, trusted, &mut findings);
+    doctor::check_expiry(keys, trusted, wall_clock(), &mut findings);
+    [missing_key_warnings(keys, trusted), warning_texts(findings)].concat()
+}
+
+/// A message with advice for each online key that the seed needs and does not have.
+pub(crate) fn missing_key_warnings(keys: &KeyStore, trusted: &TrustedMetadata) -> Vec<String> {
+    let online = trusted.signed_roles().into_iter().filter(is_online);
+    let missing = |role: RoleName| keys.require(&role, &trusted.signers(&role)?).err();
+    online.filter_map(missing).map(|error| error.to_string()).collect()
+}
+
+/// Warnings about metadata that expires soon.
+pub(crate) fn expiry_warnings(keys: &KeyStore, trusted: &TrustedMetadata) -> Vec<String> {
+    let mut findings = FindingList::default();
+    doctor::check_expiry(keys, trusted, wall_clock(), &mut findings);
+    warning_texts(findings)
+}
+
+fn warning_texts(findings: FindingList) -> Vec<String> {
+    let warnings = findings.all.into_iter().filter(|finding| finding.level != Severity::Ok);
+    warnings.map(|finding| format!("{}; {}", finding.text, finding.hint.unwrap_or_default())).collect()
+}
 
 /// Returns the command to suggest for a ceremony file: `updraft root` if the file changes the root, else `updraft
 /// targets`. Both commands accept any ceremony file.
@@ -91,7 +121,6 @@ mod tests {
     use updraft_simulation::repository::TestRepository;
 
     use super::*;
-    use crate::runtime::startup::open::wall_clock;
 
     #[test]
     fn a_ceremony_names_the_command_for_what_it_changes() {

@@ -5,8 +5,7 @@ use std::time::Duration;
 use semver::Version;
 use tokio::time::timeout;
 use updraft_api::channels::{ChannelChangeView, ChannelRequest, ChannelRow, ChannelsView};
-use updraft_api::messages::ErrorBody;
-use updraft_api::permission::CallerScope;
+use updraft_api::messages::{ApiResponse, ErrorBody};
 use updraft_api::views::Schema;
 use updraft_config::NodeRole;
 use updraft_engine::fleet::rollout_summary::RolloutSummary;
@@ -23,6 +22,7 @@ use updraft_protocol::time::UtcTime;
 use updraft_publisher::keys::KeyStore;
 
 use super::signing::SignedChange;
+use crate::legacy::UNBRAKED_MACHINES;
 use crate::runtime::Runtime;
 use crate::runtime::api::calls::{CallHandler, CallResult, failure, refusal_error, unverified};
 use crate::runtime::startup::open::wall_clock;
@@ -122,7 +122,7 @@ pub(crate) fn sign(
 
 impl CallHandler {
     /// Changes the policy of a channel, or only reports the effect in a dry run.
-    pub(crate) async fn change_channel(&self, request: ChannelRequest) -> CallResult<ChannelChangeView> {
+    pub(crate) async fn change_channel(&self, request: ChannelRequest) -> CallResult {
         let mut unsigned = None;
         if matches!(request.change, ChannelChange::Rollback { .. }) {
             // The target depends on results that may have arrived since the seed last signed any.
@@ -178,7 +178,7 @@ impl CallHandler {
         };
         changed.affected = affected;
         changed.warnings.extend(warnings);
-        Ok(changed)
+        Ok(ApiResponse::ChannelChange(Box::new(changed)))
     }
 
     /// Pauses or resumes by a brake, so that neither waits for a bucket. Returns `None` if the request must be signed
@@ -207,7 +207,7 @@ impl CallHandler {
                 return Ok(Some(signed));
             }
         }
-        braked.warnings.push("the pause is not signed yet; the seed does that when it can write to its bucket. Until then, machines that read only a web seed go on".to_owned());
+        braked.warnings.push(format!("the pause is not signed yet; the seed does that when it can write to its bucket. Until then, {UNBRAKED_MACHINES} and those that read only a web seed go on"));
         Ok(Some(braked))
     }
 }
@@ -256,19 +256,12 @@ impl Runtime {
     }
 
     /// Lists the channels, filtered by `product` and `channel` where given.
-    pub(crate) fn channels(
-        &mut self,
-        product: Option<&Product>,
-        channel: Option<&Channel>,
-        scope: &CallerScope,
-    ) -> CallResult<ChannelsView> {
+    pub(crate) fn channels(&mut self, product: Option<&Product>, channel: Option<&Channel>) -> CallResult {
         let now = self.now();
         self.engine.count_machines(now);
         let view = self.engine.braked_catalog().ok_or_else(unverified)?;
         let is_wanted = |(of, name): &(Product, Channel)| {
-            scope.covers_channel(of, name)
-                && product.is_none_or(|product| of == product)
-                && channel.is_none_or(|channel| name == channel)
+            product.is_none_or(|product| of == product) && channel.is_none_or(|channel| name == channel)
         };
         // Only a seed receives reports.
         let newest = |key: &_| self.engine.fleet_counters().results(key, now.wall).last();
@@ -291,6 +284,6 @@ impl Runtime {
             let body = failure(format!("no channel {product}{name} is known here"));
             return Err(body.with_hint("`updraft channel show` lists every channel"));
         }
-        Ok(ChannelsView { schema: Schema, channels })
+        Ok(ApiResponse::Channels(ChannelsView { schema: Schema, channels }))
     }
 }

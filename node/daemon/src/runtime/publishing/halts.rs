@@ -1,7 +1,6 @@
-//! The progress of rollouts that a seed signs by itself, and the conditions of channels that are paused or halted.
+//! The progress of rollouts that a seed signs by itself, and warnings about channels that are paused or halted.
 
 use updraft_api::channels::ChannelRequest;
-use updraft_api::conditions::{Condition, ConditionKind};
 use updraft_api::fleet::PausedRow;
 use updraft_api::messages::{ErrorBody, ErrorCode};
 use updraft_engine::Engine;
@@ -48,23 +47,21 @@ impl Runtime {
         });
     }
 
-    /// A condition for each channel that is paused, or whose newest offer is halted.
-    pub(crate) fn channel_conditions(&self) -> Vec<Condition> {
+    /// A warning for each channel that is paused, or whose newest offer is halted.
+    pub(crate) fn pause_warnings(&self) -> Vec<String> {
         let channels = self.engine.braked_catalog().into_iter().flat_map(|view| &view.channels);
-        let conditions = channels.filter_map(|((product, channel), policy)| {
+        let warnings = channels.filter_map(|((product, channel), policy)| {
             let name = format!("{product}:{channel}");
             let Some(pause) = &policy.pause else {
                 let reason = newest_halt(policy)?;
-                let message =
-                    format!("{name} is halted: {reason}; publish a fix, or run `updraft channel resume {name}`");
-                return Some(ConditionKind::ChannelHalted.warning(message).with_subject(name));
+                return Some(format!(
+                    "{name} is halted: {reason}; publish a fix, or run `updraft channel resume {name}`"
+                ));
             };
             let reason = pause.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
-            let message =
-                format!("{name} is paused{reason}; no machine updates from it before `updraft channel resume`");
-            Some(ConditionKind::ChannelPaused.warning(message).with_subject(name))
+            Some(format!("{name} is paused{reason}; no machine updates from it before `updraft channel resume`"))
         });
-        conditions.collect()
+        warnings.collect()
     }
 }
 

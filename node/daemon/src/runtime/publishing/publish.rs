@@ -19,15 +19,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
-use updraft_api::messages::{ErrorBody, ErrorCode, ProgressPhase, RequestProgress};
+use updraft_api::messages::{ApiResponse, ErrorBody, ErrorCode, ProgressPhase, RequestProgress, RetireRequest};
 use updraft_api::publish_request::PublishRequest;
 use updraft_api::reply::ReplySender;
-use updraft_api::requests::RetireRequest;
-use updraft_api::results::{PublishView, RetireView};
 use updraft_config::NodeRole;
 use updraft_engine::io::{EventKind, Input, NodeEvent, OperatorCommand, PushedRole};
 use updraft_engine::metadata::catalog::CatalogView;
-use updraft_engine::publish::patch_bases::patch_bases;
+use updraft_engine::publish::patch_bases::{patch_bases, recompression_support};
 use updraft_engine::publish::push_rule::RuleError;
 use updraft_engine::publish::pushed::{self, NewRelease};
 use updraft_engine::publish::retire::retirable;
@@ -35,17 +33,17 @@ use updraft_platform::tasks::blocking;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::Manifest;
 use updraft_protocol::names::Product;
+use updraft_protocol::patch::RecompressionSupport;
 use updraft_protocol::release::Release;
 use updraft_protocol::tuf::RoleName;
 use updraft_publisher::keys::KeyStore;
 use updraft_publisher::publisher_keys::PublisherKeys;
-use updraft_publisher::{PreparedRelease, PublishError};
+use updraft_publisher::{PatchBases, PreparedRelease, PublishError};
 
 use self::response::{pause_warning, publish_view, stages};
-use super::retire;
 use super::signing::SignedChange;
 use super::submit::{SubmitOutcome, push_error};
-use crate::conditions;
+use super::{ceremony, retire};
 use crate::runtime::Runtime;
 use crate::runtime::api::calls::{CallHandler, CallResult, failure};
 use crate::runtime::api::views::fetch_progress as fetching_progress;
@@ -156,18 +154,13 @@ impl CallHandler {
 
     /// Publishes a release. `input` is the release's source and `key` is the key file, each set only if the client has
     /// opened it.
-    pub(crate) async fn publish(
-        &self,
-        request: PublishRequest,
-        input: Option<File>,
-        key: Option<File>,
-    ) -> CallResult<PublishView> {
+    pub(crate) async fn publish(&self, request: PublishRequest, input: Option<File>, key: Option<File>) -> CallResult {
         let publisher = self.publisher(request.key.clone(), key).await?;
         Box::pin(publisher.publish(request, input)).await
     }
 
     /// Retires old releases: removes them from the product's list of releases, and signs that list with a later expiry.
-    pub(crate) async fn retire(&self, request: RetireRequest, key: Option<File>) -> CallResult<RetireView> {
+    pub(crate) async fn retire(&self, request: RetireRequest, key: Option<File>) -> CallResult {
         let publisher = self.publisher(request.key.clone(), key).await?;
         Box::pin(publisher.retire(request)).await
     }
@@ -229,7 +222,7 @@ impl Runtime {
 type ReleaseToSign = (Arc<PreparedRelease>, Arc<PublishRequest>);
 
 impl PublishSession {
-    async fn publish(self, request: PublishRequest, release: Option<File>) -> CallResult<PublishView> {
+    async fn publish(self, request: PublishRequest, release: Option<File>) -> CallResult {
         let request = Arc::new(request);
         let view = self.wait_for_seed(request.dry_run).await?;
         let mut prepared = self.pack(&request, release, view.clone()).await?;
@@ -242,7 +235,7 @@ impl PublishSession {
             if prepared.is_published {
                 response.warnings.push("it was published before, the very same; nothing was done".to_owned());
             }
-            return Ok(response);
+            return Ok(ApiResponse::Publish(response));
         }
         self.serve(&prepared.manifest).await?;
         let prepared = Arc::new(prepared);
@@ -278,22 +271,25 @@ impl PublishSession {
             && let Ok(view) = self.wait_for_seed(true).await
         {
             let storage = self.event_loop.storage.clone();
-            let expiring =
-                blocking(move || conditions::expiring_roles(&storage.keys, &view.trusted, wall_clock())).await;
-            response.warnings.extend(expiring.iter().map(ToString::to_string));
+            response.warnings.extend(blocking(move || ceremony::expiry_warnings(&storage.keys, &view.trusted)).await);
         }
-        Ok(response)
+        Ok(ApiResponse::Publish(response))
     }
 
-    async fn retire(self, request: RetireRequest) -> CallResult<RetireView> {
+    async fn retire(self, request: RetireRequest) -> CallResult {
         let product = &request.product;
         if request.dry_run {
             let view = self.wait_for_seed(true).await?;
-            return Ok(retire::retire_view(product, &retire::paths(&request, &view)?, &view, None));
+            return Ok(ApiResponse::Retire(retire::retire_view(
+                product,
+                &retire::paths(&request, &view)?,
+                &view,
+                None,
+            )));
         }
         let done = self.sign_and_submit(product, None, |view| retire::paths(&request, view)).await?;
         let view = self.wait_for_seed(false).await?;
-        Ok(retire::retire_view(product, &done.1, &view, Some(done.0)))
+        Ok(ApiResponse::Retire(retire::retire_view(product, &done.1, &view, Some(done.0))))
     }
 
     /// Delegates a new product to this publisher. Needs the targets key.
@@ -353,35 +349,42 @@ impl PublishSession {
         &self,
         request: &Arc<PublishRequest>,
         prepared: &Arc<PreparedRelease>,
-    ) -> Result<(Vec<Arc<Release>>, Vec<Digest>), ErrorBody> {
+    ) -> Result<(PatchBases, Vec<Digest>), ErrorBody> {
         if request.no_patches || !prepared.may_have_patches() {
-            return Ok((Vec::new(), Vec::new()));
+            return Ok((PatchBases::default(), Vec::new()));
         }
         let view = self.wait_for_seed(false).await?;
         if is_listed(&prepared.release, &view) {
-            return Ok((Vec::new(), Vec::new()));
+            return Ok((PatchBases::default(), Vec::new()));
         }
         let wanted = request.clone();
         let new = prepared.clone();
         let known = view.clone();
-        let choosing = self
-            .event_loop
-            .query(move |runtime| patch_bases(&new.release, &wanted.patch_from, &known, runtime.engine.fleet()));
+        let choosing = self.event_loop.query(move |runtime| {
+            let fleet = runtime.engine.fleet();
+            let releases = patch_bases(&new.release, &wanted.patch_from, &known, fleet);
+            PatchBases { releases, recompression: recompression_support(&wanted.product, fleet) }
+        });
         let mut bases = choosing.await?;
-        if self.event_loop.is_seed() || bases.is_empty() {
+        if self.event_loop.is_seed() || bases.releases.is_empty() {
             return Ok((bases, Vec::new()));
         }
         // Only the seed knows what the fleet runs.
         let new = Some((prepared.clone(), request.clone()));
         let mut query = self.sign_role(&request.product, new, Vec::new(), view.clone()).await?;
         query.push.asks_bases = true;
-        if let SubmitOutcome::Bases(artifacts) = self.submit(query).await?
-            && request.patch_from.is_empty()
-        {
-            let partners = artifacts.iter().filter_map(|artifact| view.patch_partner(artifact, &prepared.release.id));
-            bases = partners.cloned().collect();
+        bases.recompression = RecompressionSupport::Absent;
+        if let SubmitOutcome::Bases(artifacts, recompression) = self.submit(query).await? {
+            bases.recompression = recompression;
+            if request.patch_from.is_empty() {
+                bases.releases = artifacts
+                    .iter()
+                    .filter_map(|artifact| view.patch_partner(artifact, &prepared.release.id))
+                    .cloned()
+                    .collect();
+            }
         }
-        let wanted = bases.clone();
+        let wanted = bases.releases.clone();
         let fetching = self.event_loop.run(move |runtime| Box::pin(runtime.fetch_bases(wanted)));
         let fetched = fetching.await?;
         let since = Instant::now();
@@ -400,7 +403,7 @@ impl PublishSession {
         &self,
         request: &Arc<PublishRequest>,
         prepared: &PreparedRelease,
-        bases: Vec<Arc<Release>>,
+        bases: PatchBases,
     ) -> Result<PreparedRelease, ErrorBody> {
         let request = request.clone();
         let mut prepared = prepared.clone();

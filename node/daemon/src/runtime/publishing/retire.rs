@@ -1,7 +1,6 @@
 //! Selects the old releases that leave a product's list.
 
-use updraft_api::messages::ErrorBody;
-use updraft_api::requests::RetireRequest;
+use updraft_api::messages::{ErrorBody, RetireRequest};
 use updraft_api::results::RetireView;
 use updraft_api::views::Schema;
 use updraft_engine::metadata::catalog::CatalogView;

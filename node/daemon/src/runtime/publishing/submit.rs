@@ -11,6 +11,7 @@ use updraft_engine::metadata::catalog::CatalogView;
 use updraft_engine::publish::pushed::PushError;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::members::Refusal;
+use updraft_protocol::patch::RecompressionSupport;
 use updraft_protocol::push::{PushResponse, PushStage};
 use updraft_publisher::publisher_keys::PublisherKeys;
 
@@ -35,7 +36,7 @@ pub(crate) enum SubmitOutcome {
     /// The role was published, in the metadata set with this timestamp version.
     Published(u64),
     /// The artifacts from which to make patches. Returned if the submission was only a query for them.
-    Bases(Vec<Digest>),
+    Bases(Vec<Digest>, RecompressionSupport),
     /// Another version of the role was published first: sign again on top of it.
     Overtaken,
 }
@@ -113,7 +114,9 @@ impl Runtime {
         let readiness = self.engine.push_readiness();
         ControlFlow::Break(match view.status {
             Some(PushResponse::Published { timestamp_version }) => Ok(SubmitOutcome::Published(timestamp_version)),
-            Some(PushResponse::Bases { artifacts, .. }) => Ok(SubmitOutcome::Bases(artifacts)),
+            Some(PushResponse::Bases { artifacts, recompression }) => {
+                Ok(SubmitOutcome::Bases(artifacts, recompression))
+            }
             Some(PushResponse::Overtaken { .. }) => Ok(SubmitOutcome::Overtaken),
             Some(PushResponse::Refused { reason }) => {
                 let body = failure(format!("the seed refuses it: {reason}"));

@@ -8,7 +8,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use updraft_config::{NodeRole, StartupConfig};
+use updraft_config::{NodeConfig, NodeRole};
 use updraft_engine::metadata::catalog::{CatalogView, load_view};
 use updraft_engine::metadata::memory::MetadataMemory;
 use updraft_engine::publish::push_rule;
@@ -81,7 +81,7 @@ pub(crate) fn role_of(view: Option<&CatalogView>, keys: &KeyStore) -> NodeRole {
 }
 
 /// Returns an error message for each subscription in `config` that a node could not follow.
-pub fn faulty_subscriptions(config: &StartupConfig) -> Vec<String> {
+pub fn faulty_subscriptions(config: &NodeConfig) -> Vec<String> {
     let path = config.data_dir.join("state.db");
     if !path.exists() {
         return Vec::new();

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use updraft_api::views::SubscriptionView;
 use updraft_config::web_seed::WebSeedUrl;
-use updraft_config::{AssignedTemplate, NodeConfig, NodeRole, StartupConfig, SubscriptionConfig};
+use updraft_config::{AssignedTemplate, NodeConfig, NodeRole, SubscriptionConfig};
 use updraft_engine::install::{Builds, Recovered, SubscriptionSpec};
 use updraft_engine::io::{ActivationSettings, Effect, Input, InstallState, Now, SavedState};
 use updraft_engine::{Engine, EngineConfig, RestoredState};
@@ -42,7 +42,7 @@ pub(crate) fn spec_of(subscription: &SubscriptionConfig) -> SubscriptionSpec {
 /// Restores this node's subscriptions. A subscription that cannot be followed is removed from `config`, and does not
 /// affect the others.
 pub(crate) fn subscriptions(
-    config: &mut StartupConfig,
+    config: &mut NodeConfig,
     storage: &NodeStorage,
 ) -> Result<RestoredSubscriptions, OpenError> {
     let state = &storage.state;
@@ -55,7 +55,7 @@ pub(crate) fn subscriptions(
         specs
     };
     let in_use = specs.iter().filter_map(|spec| spec.directory.as_ref().map(PathBuf::from));
-    let in_use: Vec<_> = in_use.chain(config.assigned.as_ref().map(AssignedTemplate::directory)).collect();
+    let in_use: Vec<_> = in_use.chain(config.assigned.as_ref().and_then(AssignedTemplate::directory)).collect();
     if let Err(error) = owner::record_in_use(&config.data_dir, &in_use) {
         tracing::warn!(%error, "the install directories could not be recorded");
     }
@@ -110,7 +110,7 @@ pub(crate) fn recover(
 }
 
 /// Builds the `status` entry for a subscription that this node cannot follow.
-pub(crate) fn faulty_view(spec: &SubscriptionSpec, reason: String, config: &StartupConfig) -> SubscriptionView {
+pub(crate) fn faulty_view(spec: &SubscriptionSpec, reason: String, config: &NodeConfig) -> SubscriptionView {
     SubscriptionView {
         product: spec.product.clone(),
         channel: spec.channel.clone(),
@@ -126,7 +126,7 @@ pub(crate) fn faulty_view(spec: &SubscriptionSpec, reason: String, config: &Star
 }
 
 /// Returns an error message for each subscription in `config` that a node could not follow.
-pub(crate) fn faults(config: &StartupConfig, state: &StateDb) -> Result<Vec<String>, StateError> {
+pub(crate) fn faults(config: &NodeConfig, state: &StateDb) -> Result<Vec<String>, StateError> {
     let directories = KnownDirectories::of(state)?;
     let installs = config.subscriptions.iter().filter_map(|one| Some((one.directory.as_deref()?, &one.product)));
     let fault = |(directory, product): (&Path, &Product)| {
@@ -186,22 +186,21 @@ pub(crate) fn restore(
     now: Now,
 ) -> Result<(Engine, Vec<Effect>), OpenError> {
     let repository = storage.repository;
-    let is_seed = config.startup.role == NodeRole::Seed;
+    let is_seed = config.role == NodeRole::Seed;
     let config = EngineConfig {
         me,
         repository,
         ticket: storage.ticket.clone(),
         is_seed,
         has_bucket,
-        platform: config.startup.assigned_platform(),
+        platform: config.assigned_platform(),
         agent: AGENT.to_owned(),
         // Without a random source the node's choices are merely predictable, which harms nobody.
         random_seed: getrandom::u64().unwrap_or_default(),
-        adopt_wait_ms: u64::from(config.startup.adopt_wait_seconds) * 1_000,
+        adopt_wait_ms: u64::from(config.adopt_wait_seconds) * 1_000,
         web_seeds: web_seeds.iter().map(ToString::to_string).collect(),
-        installs_assigned: config.startup.assigned.is_some() || config.startup.launched_from.is_some(),
-        http: config.startup.http,
-        fixed: config.startup.fixed.clone(),
+        installs_assigned: config.assigned.is_some() || config.launched_from.is_some(),
+        http: config.http,
         settings: config.settings.clone(),
     };
     let found = RestoredState {
@@ -273,7 +272,7 @@ mod tests {
     fn what_is_configured_is_followed_though_the_database_takes_nothing() {
         let scratch = tempfile::tempdir().expect("a temporary directory");
         let storage = NodeStorage::create(scratch.path(), &["app".parse().expect("a name")]).expect("a new repository");
-        let mut config = NodeConfig::new(scratch.path(), NodeRole::Seed).expect("valid").startup;
+        let mut config = NodeConfig::new(scratch.path(), NodeRole::Seed).expect("valid");
         config.subscriptions = vec![SubscriptionConfig::parse_mirror("tool").expect("valid")];
         storage.state.lock_connection().pragma_update(None, "query_only", true).expect("set");
         let found = subscriptions(&mut config, &storage).expect("readable");
@@ -299,7 +298,7 @@ mod tests {
         let line = JournalEntry { state: InstallState::Committed, outcome: Some(outcome), ..committed };
         storage.state.journal(&line, wall_clock()).expect("journalled");
 
-        let mut config = NodeConfig::new(&data_dir, NodeRole::Seed).expect("valid").startup;
+        let mut config = NodeConfig::new(&data_dir, NodeRole::Seed).expect("valid");
         let install = |product: &str, directory: &Path| {
             SubscriptionConfig::parse_install(&format!("{product}={}", directory.display())).expect("valid")
         };

@@ -9,10 +9,10 @@ use serde_json::Value;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
-use updraft_api::messages::{ErrorBody, ErrorCode, RequestProgress, ResponseLine};
-use updraft_api::operations::{ApiRequest, Operation};
+use updraft_api::messages::{ApiRequest, ErrorBody, ErrorCode, RequestProgress, ResponseLine};
 use updraft_api::{ApiCall, reply};
-use updraft_engine::io::{Actor, LiveSettings};
+use updraft_config::NodeConfig;
+use updraft_engine::io::Actor;
 use updraft_protocol::key::SharedSigner;
 use updraft_protocol::peer::PeerId;
 use updraft_publisher::keys::PassphraseProvider;
@@ -38,16 +38,7 @@ pub struct RunningNode {
 }
 
 impl RunningNode {
-    /// Runs an operation as a client of the local API does, and waits for its response.
-    ///
-    /// # Errors
-    ///
-    /// If the node refuses the request, or has stopped.
-    pub async fn call<O: Operation>(&self, operation: O) -> Result<O::Response, ErrorBody> {
-        self.request(operation.into()).await
-    }
-
-    /// Sends any request, and decodes the JSON of its response as `R`.
+    /// Sends a request as a client of the local API does, and waits for the response.
     ///
     /// # Errors
     ///
@@ -92,10 +83,10 @@ impl RunningNode {
         let _ = self.event_loop.passphrases.set(unlock);
     }
 
-    /// Applies the settings that need no restart.
-    pub async fn configure(&self, settings: LiveSettings) {
+    /// Applies new limits, budgets and maintenance windows. All other settings need a restart.
+    pub async fn configure(&self, config: NodeConfig) {
         // A stopping node needs no configuration.
-        let _ = self.event_loop.run(|runtime| Box::pin(runtime.configure(settings))).await;
+        let _ = self.event_loop.run(|runtime| Box::pin(runtime.configure(config))).await;
     }
 
     /// Waits until the node has installed another version of Updraft. The caller must then start that version in place

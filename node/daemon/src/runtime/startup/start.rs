@@ -11,10 +11,10 @@ use updraft_api::ApiCall;
 use updraft_api::server::{ApiServer, BindError};
 use updraft_api::views::SubscriptionView;
 use updraft_config::web_seed::WebSeedUrl;
-use updraft_config::{NodeConfig, NodeRole, StartupConfig, SubscriptionConfig};
+use updraft_config::{NodeConfig, NodeRole, SubscriptionConfig};
+use updraft_engine::Engine;
 use updraft_engine::io::{Effect, EventKind, Input, LeaseStatus, NodeEvent, Now, SwarmInput};
 use updraft_engine::peers::peer_of;
-use updraft_engine::{Engine, EngineSnapshot};
 use updraft_gateway::{GatewayError, RouteSet, ServedRepository as _};
 use updraft_network::port_mapping;
 use updraft_network::swarm::{self, SwarmConfig, SwarmError, SwarmHandle, SwarmIdentity};
@@ -30,13 +30,14 @@ use super::open::{NodeStorage, OpenError, wall_clock};
 use super::restore::RestoredSubscriptions;
 use super::{identity, restore};
 use crate::notifier::Notifier;
-use crate::runtime::api::dispatch;
+use crate::runtime::api::calls;
 use crate::runtime::api::http_backend::HttpBackend;
 use crate::runtime::event_loop::EventLoop;
 use crate::runtime::failover::{self, FailoverError, LeaderLease};
 use crate::runtime::install::directories::InstallWorkers;
-use crate::runtime::monitoring::conditions::ConditionMonitor;
+use crate::runtime::monitoring::alarms::NextExpiryCheck;
 use crate::runtime::monitoring::events::EventLog;
+use crate::runtime::publishing::ceremony;
 use crate::runtime::storage::pending_writes::WriteError;
 use crate::runtime::storage::usage::DiskUsage;
 use crate::runtime::storage::worker;
@@ -116,18 +117,11 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
 ///
 /// If the data directory is in use, or cannot be opened.
 pub async fn start_offline(config: NodeConfig) -> Result<RunningNode, StartError> {
-    let startup = StartupConfig {
-        ticket: None,
-        http: None,
-        metrics: None,
-        notify: Vec::new(),
-        map_port: false,
-        assigned: None,
-        adopt_wait_seconds: 0,
-        launched_from: None,
-        ..config.startup
-    };
-    Box::pin(begin(NodeConfig { startup, settings: config.settings }, false)).await
+    let notify = Vec::new();
+    let map_port = false;
+    let assigned = None;
+    let config = NodeConfig { ticket: None, http: None, metrics: None, notify, map_port, assigned, ..config };
+    Box::pin(begin(NodeConfig { adopt_wait_seconds: 0, launched_from: None, ..config }, false)).await
 }
 
 /// A node's state as loaded from its directory, and its network.
@@ -155,25 +149,25 @@ async fn load(config: &mut NodeConfig, is_online: bool, stop: &CancellationToken
     let (storage, lease) = failover::open(config, stop).await?;
     if lease.as_ref().is_some_and(|lease| lease.status() != LeaseStatus::Unconfirmed) {
         // The bucket knows better than peers what was signed last.
-        config.startup.adopt_wait_seconds = 0;
+        config.adopt_wait_seconds = 0;
     }
-    let identity::LoadedIdentity { identity, signer, replaced } = load_identity(&config.startup, &storage).await?;
+    let identity::LoadedIdentity { identity, signer, replaced } = load_identity(config, &storage).await?;
     if let Some(why) = replaced {
         tracing::warn!("{why}: the node has a new identity, and `updraft fleet` lists it as a new machine");
     }
-    config.startup.role = role(&config.startup, &storage, is_online)?;
+    config.role = role(config, &storage, is_online)?;
     let peer_id = identity.peer_id();
     let now = Now { wall: wall_clock(), mono_ms: 0 };
     let (swarm_inputs, inputs) = mpsc::channel(INPUT_CAPACITY);
     let (swarm, followed, web_seeds) = if is_online {
-        let listen = config.startup.listen.clone();
-        let servers = config.startup.http_servers();
-        let mdns = config.startup.mdns;
+        let listen = config.listen.clone();
+        let servers = config.http_servers();
+        let mdns = config.mdns;
         blocking(move || firewall::allow(&listen, &servers, mdns)).await;
         let blocks = Arc::new(blocks::StoreBlocks(storage.store.clone()));
-        let swarm = swarm::spawn(&network(&config.startup, &storage, identity), blocks, swarm_inputs)?;
-        let web_seeds = web_seeds::all(&config.startup.web_seeds, storage.ticket.as_ref());
-        (swarm, restore::subscriptions(&mut config.startup, &storage)?, web_seeds)
+        let swarm = swarm::spawn(&network(config, &storage, identity), blocks, swarm_inputs)?;
+        let web_seeds = web_seeds::all(&config.web_seeds, storage.ticket.as_ref());
+        (swarm, restore::subscriptions(config, &storage)?, web_seeds)
     } else {
         (SwarmHandle::offline(), RestoredSubscriptions::default(), Vec::new())
     };
@@ -189,10 +183,13 @@ async fn load(config: &mut NodeConfig, is_online: bool, stop: &CancellationToken
     }
     effects.extend(faulty.iter().filter_map(|one| Some(alarm(Some(one.product.clone()), one.reason.clone()?))));
     if is_online
-        && config.startup.role == NodeRole::Seed
+        && config.role == NodeRole::Seed
         && let Some(view) = engine.catalog()
     {
         storage.keys.check_online(&view.trusted)?;
+        effects.extend(
+            ceremony::missing_key_warnings(&storage.keys, &view.trusted).into_iter().map(|text| alarm(None, text)),
+        );
     }
     effects.extend(lease.as_ref().and_then(LeaderLease::failover_notice).map(|text| alarm(None, text)));
     let lease = lease.map(Arc::new);
@@ -205,8 +202,6 @@ async fn begin(mut config: NodeConfig, is_online: bool) -> Result<RunningNode, S
     // If the start fails, this guard stops the tasks that already run.
     let running = stop.clone().drop_guard();
     let loaded = load(&mut config, is_online, &stop).await?;
-    // The live settings belong to the engine from here on.
-    let config = config.startup;
     let LoadedNode { storage, lease, peer_id, signer, swarm, inputs, web_seeds, engine, effects, assigned, faulty } =
         loaded;
     let (step_sender, steps) = mpsc::channel(CALL_CAPACITY);
@@ -223,7 +218,7 @@ async fn begin(mut config: NodeConfig, is_online: bool) -> Result<RunningNode, S
     let renewed = CancellationToken::new();
     let followed = [&config.subscriptions[..], &assigned].concat();
     let installs =
-        InstallWorkers::new(&storage, &result_sender, config.fixed.keep_releases, &followed, &stop, &replaced);
+        InstallWorkers::new(&storage, &result_sender, config.settings.keep_releases, &followed, &stop, &replaced);
     let (listening_sender, listening) = watch::channel(Vec::new());
     let fetcher = web_seeds::NodeBackend { http: http_backend.clone(), me: peer_id.clone(), signer };
     // A seed, and a node that follows nothing and only publishes, are there to upload.
@@ -248,15 +243,14 @@ async fn begin(mut config: NodeConfig, is_online: bool) -> Result<RunningNode, S
         backlog: VecDeque::new(),
         event_loop: event_loop.clone(),
         actor: Arc::default(),
-        is_audited: false,
         request_count: 0,
         remote_calls: std::collections::BTreeMap::new(),
-        monitor: ConditionMonitor::default(),
+        expiry: NextExpiryCheck::default(),
         disk: DiskUsage::default(),
         lifetime: LifetimeTraffic::restore(&storage.state),
         events: EventLog::new(SystemTime::now()),
         http_backend,
-        served: EngineSnapshot::default(),
+        served_catalog: None,
         listening: listening_sender,
         http,
         started,
@@ -270,7 +264,7 @@ async fn begin(mut config: NodeConfig, is_online: bool) -> Result<RunningNode, S
         spawn(lease.clone().keep(event_loop.clone()));
     }
     let task = spawn(runtime.run(swarm, inputs, steps, effects));
-    spawn(stop.run_until_cancelled_owned(dispatch::serve(event_loop.clone(), called)));
+    spawn(stop.run_until_cancelled_owned(calls::serve(event_loop.clone(), called)));
     if is_online && let Some(lease) = lease {
         spawn(lease.run(event_loop.clone()));
     }
@@ -291,7 +285,7 @@ async fn report_metered(inputs: mpsc::Sender<Input>) {
 
 /// Determines whether the data directory belongs to a seed or a peer. Fails if an online node is configured for the
 /// other role.
-fn role(config: &StartupConfig, storage: &NodeStorage, is_online: bool) -> Result<NodeRole, OpenError> {
+fn role(config: &NodeConfig, storage: &NodeStorage, is_online: bool) -> Result<NodeRole, OpenError> {
     let role = if storage.ticket.is_none() { NodeRole::Seed } else { NodeRole::Peer };
     match (config.role, role) {
         (NodeRole::Seed, NodeRole::Peer) if is_online => Err(OpenError::NotASeed(config.data_dir.clone())),
@@ -301,7 +295,7 @@ fn role(config: &StartupConfig, storage: &NodeStorage, is_online: bool) -> Resul
 }
 
 /// Loads or creates the node's identity.
-async fn load_identity(config: &StartupConfig, storage: &NodeStorage) -> Result<identity::LoadedIdentity, StartError> {
+async fn load_identity(config: &NodeConfig, storage: &NodeStorage) -> Result<identity::LoadedIdentity, StartError> {
     let data_dir = config.data_dir.clone();
     let storage = storage.clone();
     let loading = blocking(move || {
@@ -312,7 +306,7 @@ async fn load_identity(config: &StartupConfig, storage: &NodeStorage) -> Result<
 }
 
 /// Builds the network settings from the node's configuration.
-fn network(config: &StartupConfig, storage: &NodeStorage, identity: SwarmIdentity) -> SwarmConfig {
+fn network(config: &NodeConfig, storage: &NodeStorage, identity: SwarmIdentity) -> SwarmConfig {
     let members_keys = storage.members_keys.clone();
     SwarmConfig {
         identity,
@@ -322,7 +316,7 @@ fn network(config: &StartupConfig, storage: &NodeStorage, identity: SwarmIdentit
         external: config.external.clone(),
         mdns: config.mdns,
         bootstrap: storage.ticket.iter().flat_map(|ticket| &ticket.addresses).filter_map(|a| peer_of(a)).collect(),
-        max_peers: config.fixed.max_peers,
+        max_peers: config.settings.max_peers,
         private_keys: Arc::new(move |role: &[PublicKey]| members_keys.signing_keys(role).unwrap_or_default()),
     }
 }
@@ -330,7 +324,7 @@ fn network(config: &StartupConfig, storage: &NodeStorage, identity: SwarmIdentit
 /// Creates the channel for local API calls and returns both ends. An online node also opens the control socket, which
 /// feeds that channel.
 fn serve_commands(
-    config: &StartupConfig,
+    config: &NodeConfig,
     is_online: bool,
     http_backend: &Arc<HttpBackend>,
     stop: &CancellationToken,
@@ -344,7 +338,7 @@ fn serve_commands(
 }
 
 async fn serve_http(
-    config: &StartupConfig,
+    config: &NodeConfig,
     http_backend: &Arc<HttpBackend>,
     stop: &CancellationToken,
 ) -> Result<Option<SocketAddr>, GatewayError> {

@@ -7,6 +7,7 @@ use std::sync::Mutex;
 
 use tokio::sync::oneshot;
 use updraft_api::gc::{GcArtifact, GcTree, GcView};
+use updraft_api::messages::ApiResponse;
 use updraft_api::views::Schema;
 use updraft_engine::InventoryEntry;
 use updraft_engine::install::Subscription;
@@ -79,7 +80,7 @@ struct GcRun {
 
 impl CallHandler {
     /// Scans the store and all install directories, and removes unneeded items unless this is a dry run.
-    pub(crate) async fn collect_garbage(&self, dry_run: bool) -> CallResult<GcView> {
+    pub(crate) async fn collect_garbage(&self, dry_run: bool) -> CallResult {
         let collecting = self.event_loop.run(move |runtime| Box::pin(runtime.collect_garbage(dry_run)));
         let GcRun { mut artifacts, trees, removed, data_dir, directories, cache_limit_bytes } = collecting.await?;
         let mut found = GcReport::default();
@@ -102,7 +103,7 @@ impl CallHandler {
         let from_cache: u64 = sizes.sum();
         let from_trees: u64 = found.rows.iter().filter(|tree| tree.goes).map(|tree| tree.size_bytes).sum();
         let disk = blocking(move || usage::disk_usage(&data_dir, &directories)).await;
-        Ok(GcView {
+        Ok(ApiResponse::Gc(GcView {
             schema: Schema,
             dry_run,
             bytes_freed: from_cache.saturating_add(from_trees),
@@ -112,7 +113,7 @@ impl CallHandler {
             trees: found.rows,
             disk,
             warnings: found.warnings,
-        })
+        }))
     }
 }
 

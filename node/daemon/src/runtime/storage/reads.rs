@@ -62,8 +62,7 @@ mod tests {
 
     use serde::de::IgnoredAny;
     use tokio::time::timeout;
-    use updraft_api::operations::ApiRequest;
-    use updraft_api::requests::{HistoryRequest, StatusRequest};
+    use updraft_api::messages::ApiRequest;
     use updraft_config::{NodeConfig, NodeRole};
 
     use super::*;
@@ -77,17 +76,14 @@ mod tests {
         let node = start_offline(config).await.expect("it starts");
         let writes = node.event_loop.storage.state.lock_connection();
         let asked = async {
-            let mut history = pin!(node.request::<IgnoredAny>(ApiRequest::History(HistoryRequest {
-                product: None,
-                limit: 10,
-                audit: false
-            })));
+            let mut history =
+                pin!(node.request::<IgnoredAny>(ApiRequest::History { product: None, limit: 10, audit: false }));
             tokio::select! {
                 biased;
                 _ = &mut history => panic!("it was read while somebody wrote"),
                 () = tokio::task::yield_now() => {}
             }
-            node.request::<IgnoredAny>(ApiRequest::Status(StatusRequest { explain: false })).await.expect("it answers");
+            node.request::<IgnoredAny>(ApiRequest::Status { explain: false }).await.expect("it answers");
             drop(writes);
             history.await.expect("it is read in the end");
         };

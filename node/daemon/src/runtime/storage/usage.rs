@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use updraft_api::views::DiskView;
+use updraft_api::gc::DiskView;
 use updraft_engine::install::Subscription;
 use updraft_installer::InstallDir;
 use updraft_platform::file::bytes_below;

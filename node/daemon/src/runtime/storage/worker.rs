@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
+use serde_json::Value;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
-use updraft_api::traffic::LifetimeView;
 use updraft_engine::io::{
     Actor, HoldChange, Input, NodeEvent, NodeRecord, PushInput, SaveItem, StepFailure, StoreEffect,
 };
@@ -17,7 +17,6 @@ use updraft_protocol::key::PublicKey;
 use updraft_protocol::manifest::Manifest;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::time::UtcTime;
-use updraft_store::state::keys::{self, Key};
 use updraft_store::state::{StateDb, StateError};
 use updraft_store::{ArtifactHandle, SignedSet, StoreError};
 
@@ -28,8 +27,6 @@ use crate::runtime::publishing::received_pushes::{self, LEAVE_FREE_BYTES};
 use crate::runtime::startup::open::{NodeStorage, warn_on_error};
 use crate::runtime::transfer::artifact_keys::VouchedKey;
 use crate::runtime::transfer::patches;
-
-pub(crate) const TRAFFIC_KEY: Key<LifetimeView> = keys::TRAFFIC.typed();
 
 /// Maximum number of queued disk jobs. When the queue is full, the sender waits.
 const QUEUE_CAPACITY: usize = 256;
@@ -56,8 +53,8 @@ pub(crate) enum DiskJob {
         at: UtcTime,
     },
     Checkpoint,
-    /// Save the traffic totals for the next start.
-    Traffic(Box<LifetimeView>),
+    /// Save a single named value for the next start.
+    Fact(&'static str, Value),
     /// Reply once all earlier jobs are done, or with the reason why writes are still pending.
     Barrier(oneshot::Sender<PersistResult>),
     /// Set or lift a hold, and send the result to every waiter.
@@ -123,7 +120,7 @@ impl DiskWorker {
             DiskJob::ForgetSignedAt => self.write(StateDb::forget_signed_at),
             DiskJob::History { event, by, at } => self.write(move |state| state.append_history(&event, &by, at)),
             DiskJob::Checkpoint => self.checkpoint(),
-            DiskJob::Traffic(totals) => self.write(move |state| state.put_fact(&TRAFFIC_KEY, &totals)),
+            DiskJob::Fact(key, value) => self.write(move |state| state.put_fact(key, &value)),
             DiskJob::Barrier(reached) => {
                 self.pending.flush(&self.storage);
                 // The receiver may be gone.

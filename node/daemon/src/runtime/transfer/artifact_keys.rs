@@ -22,6 +22,7 @@ use updraft_publisher::PublishError;
 use updraft_publisher::keys::KeysError;
 use updraft_store::state::StateDb;
 
+use crate::legacy;
 use crate::runtime::Runtime;
 use crate::runtime::startup::open::NodeStorage;
 use crate::runtime::startup::open::{OpenError, warn_on_error};
@@ -39,7 +40,7 @@ pub(crate) struct ArtifactKeys {
     vouched: Mutex<BTreeMap<Digest, VouchedKey>>,
 }
 
-/// A key that came from the seed. The voucher may be missing if the seed has sent the key itself.
+/// A key that came from the seed. The voucher is missing only if a seed with 0.1.0 has sent the key itself.
 pub(crate) type VouchedKey = (ArtifactKey, Option<Signed>);
 
 /// Loads a seed's secret, or generates it on first use.
@@ -64,7 +65,7 @@ impl ArtifactKeys {
             .into_iter()
             .map(|(artifact, keys)| (artifact, keys.into_iter().map(|(from, key)| (from, ArtifactKey(key))).collect()));
         let received: BTreeMap<Digest, Vec<(PeerId, ArtifactKey)>> = received.collect();
-        let vouched = state.vouched_keys()?;
+        let vouched = state.vouched_keys(|| legacy::keys_from_seeds(&received, ticket))?;
         Ok(Self {
             state: state.clone(),
             secret,

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use semver::Version;
-use updraft_api::messages::{ErrorBody, ErrorCode, ProgressPhase, RequestProgress};
+use updraft_api::messages::{ApiResponse, ErrorBody, ErrorCode, ProgressPhase, RequestProgress};
 use updraft_api::reply::ReplySender;
 use updraft_api::results::FetchView;
 use updraft_api::views::Schema;
@@ -54,7 +54,7 @@ impl CallHandler {
         version: Option<Version>,
         platform: Option<Platform>,
         output: Option<OutputFile>,
-    ) -> CallResult<FetchView> {
+    ) -> CallResult {
         let find = move |runtime: &mut Runtime| runtime.find_release(&product, version.as_ref(), platform.as_ref());
         let release = self.event_loop.query(find).await??;
         let path = self.deliver(&release, output).await?;
@@ -63,7 +63,7 @@ impl CallHandler {
         let version = release.id.version.to_string();
         let sha256 = release.artifact;
         let size_bytes = release.length;
-        Ok(FetchView { schema: Schema, product, version, platform, path, sha256, size_bytes })
+        Ok(ApiResponse::Fetch(FetchView { schema: Schema, product, version, platform, path, sha256, size_bytes }))
     }
 
     /// Fetches an artifact and writes it to `output`. Returns the output path, or the artifact's path in the store if

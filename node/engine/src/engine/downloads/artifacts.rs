@@ -139,12 +139,7 @@ impl Engine {
             self.pin(artifact, now);
         }
         if let Some(release) = release {
-            let trees = self.trees_of(&release.id.product);
-            let how = self
-                .patches
-                .applied(artifact)
-                .map(|step| format!(", made with a {}", step.describe(trees)))
-                .unwrap_or_default();
+            let how = self.patches.applied(artifact).map(|step| format!(", made with a {step}")).unwrap_or_default();
             let text = format!("{} is complete and verified{how}", release.id);
             self.emit_for(&release, EventKind::FetchComplete, text);
         }

@@ -181,7 +181,7 @@ impl Engine {
                 self.fetch.add_guest(peer);
             }
             self.fetch.set_exempt(peer, self.limits.exempts(&session.address));
-            self.fetch.set_near(peer, self.peers.is_near(peer, self.config.fixed.site.as_deref()));
+            self.fetch.set_near(peer, self.peers.is_near(peer, self.config.settings.site.as_deref()));
         }
     }
 

@@ -6,14 +6,11 @@ use std::sync::Arc;
 use updraft_protocol::bitmap::Bitmap;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::manifest::Manifest;
-use updraft_protocol::names::Product;
 use updraft_protocol::release::Release;
 
 use crate::engine::Engine;
 use crate::install::Subscription;
-use crate::io::{
-    Effect, EventKind, FailureCause, InstalledRelease, NodeEvent, Now, PatchStep, StepFailure, StoreEffect,
-};
+use crate::io::{Effect, EventKind, FailureCause, NodeEvent, Now, PatchStep, StepFailure, StoreEffect};
 use crate::metadata::catalog::{CatalogView, DownloadTarget};
 
 impl Engine {
@@ -83,8 +80,7 @@ impl Engine {
         );
         for step in self.patches.take_arrived(&self.fetch) {
             if self.is_tree_enough(&step) && !has(in_full, &step.to.artifact) {
-                let patch = step.describe(self.trees_of(&step.to.id.product));
-                let text = format!("{} is downloaded and verified, as a {patch}", step.to.id);
+                let text = format!("{} is downloaded and verified, as a {step}", step.to.id);
                 self.emit_for(&step.to, EventKind::FetchComplete, text);
             }
         }
@@ -134,7 +130,7 @@ impl Engine {
         for step in self.patches.fail(file, &reason) {
             let is_fetched = self.config.http.is_some() || !self.is_for_others(&step.to.artifact);
             let next = if is_fetched { "fetching the whole release" } else { "other nodes cannot fetch it from here" };
-            let from = step.base_version(self.trees_of(&step.to.id.product));
+            let from = &step.base().id.version;
             let to = &step.to.id;
             let text = format!("the patch from {from} to {to} cannot be used: {reason}; {next}");
             self.emit_for(&step.to, EventKind::FetchStopped, text);
@@ -174,16 +170,10 @@ impl Engine {
 
     /// Describes how the node fetched an artifact since the node started, such as "fetched as a patch from ...". `None`
     /// if there was no older release to patch.
-    pub fn describe_fetch(&self, product: &Product, artifact: &Digest) -> Option<String> {
+    pub fn describe_fetch(&self, artifact: &Digest) -> Option<String> {
         let step = self.patches.used(artifact);
         let whole = || Some(format!("fetched as a whole: {}", self.patches.full_fetch_reason(artifact)?));
-        step.map(|step| format!("fetched as a {}", step.describe(self.trees_of(product)))).or_else(whole)
-    }
-
-    /// The installed and the previous releases of `product`.
-    pub(crate) fn trees_of(&self, product: &Product) -> impl Iterator<Item = &InstalledRelease> {
-        let own = self.subscriptions.iter().filter(move |subscription| subscription.spec.product == *product);
-        own.flat_map(|subscription| subscription.installed.iter().chain(&subscription.previous))
+        step.map(|step| format!("fetched as a {step}")).or_else(whole)
     }
 
     pub(crate) fn emit_for(&mut self, release: &Release, kind: EventKind, text: String) {

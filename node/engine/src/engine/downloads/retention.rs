@@ -159,7 +159,7 @@ impl Engine {
             is_seed: self.config.is_seed,
             platform: &self.config.platform,
             subscriptions: &self.subscriptions,
-            depth: self.config.fixed.keep_releases.max(1),
+            depth: self.config.settings.keep_releases.max(1),
             cache_limit_bytes: self.config.settings.cache_limit_bytes,
             is_whole: &is_whole,
         };

@@ -113,9 +113,7 @@ impl Engine {
         let restored = machines.iter().filter(|(peer, record)| !revoked.is_revoked(peer, Some(&record.claims)));
         for (peer, record) in restored.map(|(peer, record)| (peer.clone(), record.clone())).collect::<Vec<_>>() {
             machines.remove(&peer);
-            if let Some(seed) = &mut self.seed {
-                seed.enrol(&peer, record.claims, now.wall);
-            }
+            self.fleet.registry.enrol(&peer, record.claims, now.wall);
             self.members.has_unsaved = true;
         }
         self.peers.forget_refusals();

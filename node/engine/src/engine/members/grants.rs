@@ -75,11 +75,10 @@ impl Engine {
             return true;
         }
         let Some(Grant { claims, .. }) = member.grant.as_ref() else { return true };
-        if self.enrolled_claims(peer) == Some(claims) {
+        if self.fleet.registry.claims().get(peer) == Some(claims) {
             return true;
         }
-        if self.register().is_some_and(|register| register.is_full(peer, claims)) || self.members.revoked.closes(claims)
-        {
+        if self.register().is_full(peer, claims) || self.members.revoked.closes(claims) {
             return false;
         }
         if let Some(once) = claims.once {
@@ -96,12 +95,11 @@ impl Engine {
         true
     }
 
-    pub(in crate::engine) fn enrol(&mut self, peer: &PeerId, claims: TicketClaims, now: Now) {
+    pub(super) fn enrol(&mut self, peer: &PeerId, claims: TicketClaims, now: Now) {
+        self.members.waiting.remove(peer);
         self.save_tickets(self.unknown_tickets([&claims].into_iter()));
         self.supersede_grants(&[(peer.clone(), claims.clone())], now);
-        if let Some(seed) = &mut self.seed {
-            seed.enrol(peer, claims, now.wall);
-        }
+        self.fleet.registry.enrol(peer, claims, now.wall);
     }
 
     /// Gives machines new grants after a change of their claims: at once if they are connected, and otherwise when the
@@ -119,7 +117,7 @@ impl Engine {
 
     /// Revokes the earlier grants of those machines that change their ticket or lose a right with these claims. The grants
     /// would otherwise be valid for a year, whatever happens to the new ticket.
-    pub(in crate::engine) fn supersede_grants(&mut self, machines: &[(PeerId, TicketClaims)], now: Now) {
+    pub(super) fn supersede_grants(&mut self, machines: &[(PeerId, TicketClaims)], now: Now) {
         let mut notices = Vec::new();
         for (peer, new) in machines {
             let Some(old) = self.fleet().get(peer).and_then(|node| node.claims.as_ref()) else { continue };
@@ -154,7 +152,7 @@ impl Engine {
     fn next_grant(&self, peer: &PeerId, member: &Member, now: Now) -> Option<Grant> {
         let grant = member.grant.as_ref()?;
         let time = self.grant_clock(now);
-        let claims = || self.enrolled_claims(peer).unwrap_or(&grant.claims).clone();
+        let claims = || self.fleet.registry.claims().get(peer).unwrap_or(&grant.claims).clone();
         let new = || Grant { serial: self.valid_serial(peer), ..Grant::new(grant.role, claims(), time) };
         if member.is_new { Some(new()) } else { grant.renewed(time) }
     }
@@ -192,7 +190,7 @@ impl Engine {
     }
 
     fn reissue_grant(&mut self, peer: &PeerId) {
-        if self.enrolled_claims(peer).is_some()
+        if self.fleet.registry.claims().contains_key(peer)
             && let Some(session) = self.peers.session_mut(peer)
         {
             session.member.is_new = true;

@@ -12,7 +12,7 @@ use updraft_protocol::peer::PeerId;
 use updraft_protocol::transfer::ControlMessage;
 
 use crate::engine::Engine;
-use crate::engine::seed::truncated_list;
+use crate::engine::rollout::fleet::truncated_list;
 use crate::io::{Effect, EventKind, NodeRecord, Now, RevokedMachineRecord, SwarmEffect};
 use crate::peers::PeerSession;
 
@@ -240,7 +240,7 @@ impl Engine {
         self.members.unchecked.retain(|signed| !before.has(signed));
         let void = before.notices().iter().filter(|(signed, _)| !self.members.revoked.has(signed));
         if self.config.is_seed {
-            // The next access list and an undo need the notices.
+            // Nodes with 0.1.0 know no access list.
             let notices = void.map(|(_, notice)| notice.clone()).collect();
             self.sign_revocations(notices);
         } else {
@@ -314,8 +314,7 @@ impl Engine {
     /// Moves the revoked machines from a seed's fleet to its record of them.
     pub(in crate::engine) fn forget_revoked(&mut self) {
         let revoked = &self.members.revoked;
-        let Some(seed) = &mut self.seed else { return };
-        seed.drop_revoked_waiting(revoked);
+        self.members.waiting.retain(|peer, machine| !revoked.is_revoked(peer, Some(&machine.claims)));
         let gone = self.fleet().iter().filter(|(peer, node)| revoked.is_revoked(peer, node.claims.as_ref()));
         let gone: Vec<PeerId> = gone.map(|(peer, _)| peer.clone()).collect();
         for peer in gone {
@@ -326,7 +325,8 @@ impl Engine {
                 self.members.access.revoked_machines.insert(peer.clone(), RevokedMachineRecord { name, claims });
                 self.members.has_unsaved = true;
             }
-            self.remove_machine(&peer);
+            self.fleet.registry.forget(&peer);
+            self.release_turn(&peer);
         }
     }
 }

@@ -12,7 +12,7 @@ use updraft_protocol::transfer::Hello;
 use super::revocations::MAX_UNVERIFIED;
 use super::*;
 use crate::engine::{EngineConfig, RestoredState};
-use crate::io::{Effect, FixedSettings, Input, LiveSettings, SwarmInput};
+use crate::io::{Effect, Input, LiveSettings, SwarmInput};
 use crate::metadata::memory::MetadataMemory;
 
 fn peer(number: u32) -> PeerId {
@@ -83,7 +83,6 @@ impl Machine {
             web_seeds: Vec::new(),
             installs_assigned: false,
             http: None,
-            fixed: FixedSettings::default(),
             settings: LiveSettings::default(),
         };
         let found = RestoredState {

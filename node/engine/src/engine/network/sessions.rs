@@ -131,7 +131,7 @@ impl Engine {
             timestamp_version: self.catalog.timestamp_version(),
             timestamp_sha256: self.catalog.timestamp_sha256(),
             instance: self.instance,
-            site: self.config.fixed.site.as_ref().map(|site| site_hash(site, &self.config.me)),
+            site: self.config.settings.site.as_ref().map(|site| site_hash(site, &self.config.me)),
             revoked: self.revoked_digest(),
             name: if self.config.is_seed { self.config.settings.name.clone() } else { None },
         })
@@ -299,11 +299,9 @@ impl Engine {
     pub(crate) fn maintain_neighbours(&mut self, now: Now) {
         let fetch = &self.fetch;
         let pushes = &self.pushes;
-        let seed = self.seed.as_ref();
+        let turns = &self.turns;
         let tie = |peer: &PeerId| match () {
-            () if pushes.incoming.has_peer(peer) || seed.is_some_and(|seed| seed.has_turn(peer)) => {
-                SessionUse::Essential
-            }
+            () if pushes.incoming.has_peer(peer) || turns.is_granted(peer) => SessionUse::Essential,
             () if fetch.has_in_flight(peer) => SessionUse::Busy,
             () => SessionUse::Idle,
         };

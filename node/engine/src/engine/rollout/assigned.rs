@@ -107,7 +107,7 @@ impl Engine {
         if self.config.is_seed || self.is_transient() {
             return;
         }
-        let mut wanted = assigned(view, self.labels());
+        let mut wanted = assigned(view, &self.config.settings.labels);
         let is_own =
             |product: &Product| self.subscriptions.iter().any(|s| !s.is_assigned && s.spec.product == *product);
         wanted.retain(|product, _| !is_own(product));

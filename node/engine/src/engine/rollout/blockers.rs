@@ -7,8 +7,8 @@ use updraft_protocol::node_status::ClosedGate;
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::units::duration_text;
 
+use super::fleet::truncated_list;
 use crate::engine::Engine;
-use crate::engine::seed::truncated_list;
 use crate::fleet::machine_status::MAX_UNSEEN_S;
 use crate::install::plan::GateName;
 use crate::io::{EventKind, NodeRecord, Now};

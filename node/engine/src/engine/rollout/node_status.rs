@@ -22,7 +22,7 @@ use updraft_protocol::transfer::ControlMessage;
 use crate::engine::Engine;
 use crate::fleet::machine_status::DOWNLOADING;
 use crate::install::Subscription;
-use crate::install::plan::{GateName, PlanVerdict};
+use crate::install::plan::{GateName, PlanVerdict, REMOVAL_PREFIX};
 use crate::io::token_bucket::{TokenBucket, TokenRate};
 use crate::io::{Effect, EventKind, NodeRecord, Now, StoreEffect, SwarmEffect, WallTimer};
 use crate::transfer::wanted::DownloadStage;
@@ -77,7 +77,8 @@ fn has_changed(old: &NodeStatus, new: &NodeStatus) -> bool {
         (&old.product, &old.channel, &old.gate) == (&new.product, &new.channel, &new.gate)
             && same_opening
             && !is_other_turn
-            && old.is_removal == new.is_removal
+            // A seed tells a waiting removal from a waiting install by the reason alone.
+            && old.reason.starts_with(REMOVAL_PREFIX) == new.reason.starts_with(REMOVAL_PREFIX)
     };
     (&old.name, &old.labels, old.revision, &old.products, old.closed.len())
         != (&new.name, &new.labels, new.revision, &new.products, new.closed.len())
@@ -92,7 +93,6 @@ impl Engine {
             channel: channel.clone(),
             gate: GateName::Machine.to_string(),
             reason: truncate_message(reason),
-            is_removal: Some(false),
             opens_at: None,
         });
         let closed: Vec<ClosedGate> =
@@ -124,16 +124,15 @@ impl Engine {
         for ClosedGate { product, channel, .. } in &closed {
             products.entry((product.clone(), channel.clone())).or_default();
         }
-        let overrides = self.own_overrides();
+        let settings = &self.config.settings;
         let agent = self.config.agent.parse().ok();
         let products = products.into_iter().take(MAX_REPORTED_PRODUCTS).collect();
         NodeStatus {
-            name: self.name().cloned(),
-            labels: self.labels().clone(),
+            name: settings.name.clone(),
+            labels: settings.labels.clone(),
             agent,
             platform: Some(self.config.platform.clone()),
-            revision: overrides.revision,
-            overrides: (overrides.revision != 0).then(|| Box::new(overrides.clone())),
+            revision: self.own_overrides().revision,
             patch_schema: Some(RECOMPRESSING_SCHEMA),
             closed,
             products,
@@ -159,7 +158,7 @@ impl Engine {
         };
         let product = subscription.spec.product.clone();
         let channel = subscription.spec.channel.clone();
-        Some(ClosedGate { product, channel, gate, reason, is_removal: Some(plan.is_removal()), opens_at })
+        Some(ClosedGate { product, channel, gate, reason, opens_at })
     }
 
     /// Builds the record that a seed would keep of this node, and adds the products that this node mirrors.
@@ -254,7 +253,11 @@ impl Engine {
         }
         let seeds = self.seeds();
         if self.config.is_seed {
-            self.record_own_status(status.clone(), now);
+            let me = self.config.me.clone();
+            if !status.products.is_empty() {
+                self.fleet.registry.mark_seen(&me, now.wall);
+            }
+            self.record_status(&me, status.clone(), now);
         } else if seeds.is_empty() {
             let is_failure = |effect: &Effect| matches!(effect, Effect::Event(event) if matches!(event.kind, EventKind::InstallFailed | EventKind::Unhealthy));
             let delay_ms = if self.has_install_effects() { INSTALL_DELAY_MS } else { CHANGE_DELAY_MS };
@@ -317,7 +320,6 @@ mod tests {
                 channel: "stable".parse().expect("a name"),
                 gate: gate.to_owned(),
                 reason: reason.to_owned(),
-                is_removal: Some(false),
                 opens_at: Some(UtcTime::from_unix(opens_at)),
             }],
             ..NodeStatus::default()
@@ -326,9 +328,7 @@ mod tests {
         assert!(!has_changed(&old, &status("freshness", "the head is 90002 s old", 1_030)));
         assert!(has_changed(&old, &status("freshness", "the head is 90002 s old", 1_060)), "it opens later");
         assert!(has_changed(&old, &status("hold", "inventory week", 1_000)));
-        let mut removal = old.clone();
-        removal.closed[0].is_removal = Some(true);
-        assert!(has_changed(&old, &removal));
+        assert!(has_changed(&old, &status("freshness", &format!("{REMOVAL_PREFIX}the head is old"), 1_000)));
         assert!(has_changed(&old, &NodeStatus::default()), "nothing is closed any more");
         let renamed = NodeStatus { name: Some("kiosk-4".parse().expect("a name")), ..old.clone() };
         assert!(has_changed(&old, &renamed));

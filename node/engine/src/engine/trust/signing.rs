@@ -5,7 +5,7 @@ use updraft_protocol::meta::MetaFile;
 use updraft_protocol::tuf::{Freshness, RoleName};
 
 use crate::engine::Engine;
-use crate::engine::seed::truncated_list;
+use crate::engine::rollout::fleet::truncated_list;
 use crate::install::Subscription;
 use crate::io::{CommandRefusal, EventKind, LeaseStatus, Now, SwarmEffect};
 use crate::metadata::clock::{ClockState, expiry_advice};
@@ -123,8 +123,7 @@ impl Engine {
     pub(crate) fn mark_restored(&mut self, now: Now) {
         let own = self.versions();
         self.distrust_revoked();
-        let expected = self.seed.iter().flat_map(|seed| seed.registry().expected());
-        let machines = expected.filter(|peer| **peer != self.config.me).cloned().collect();
+        let machines = self.fleet.registry.expected().filter(|peer| **peer != self.config.me).cloned().collect();
         self.startup_sync.mark_restored(machines, own, self.config.adopt_wait_ms, now.mono_ms);
         let text = format!(
             "this data directory is a restored copy: the seed signs nothing on top of head {} until its machines have said whether a newer one exists",

@@ -83,7 +83,7 @@ impl TestFleet {
         add_offer(&mut self.policy, &v(minor), stages.parse().ok().as_ref(), self.now).expect("in order");
     }
 
-    /// Reports only the last install, as a truncated status does.
+    /// Reports an install as 0.1.0 does: only the last one.
     fn report(&mut self, machine: usize, minor: u64, outcome: InstallOutcome) {
         self.attempts += 1;
         let artifact = samples::release(minor).artifact;
@@ -308,14 +308,7 @@ fn a_later_stage_passes_without_machines_and_held_or_gone_ones_are_none() {
     let [held, gone] = ["office", "office"].map(|ring| fleet.join(ring));
     let (product, channel) = app();
     let gate = "hold".to_owned();
-    fleet.machines[held].0.closed.push(ClosedGate {
-        product,
-        channel,
-        gate,
-        reason: String::new(),
-        is_removal: Some(false),
-        opens_at: None,
-    });
+    fleet.machines[held].0.closed.push(ClosedGate { product, channel, gate, reason: String::new(), opens_at: None });
     fleet.send(held);
     fleet.publish(1, "ring=lab@now,ring=office@now,100@now");
     fleet.report(0, 1, InstallOutcome::Installed);
@@ -389,8 +382,9 @@ fn a_second_release_does_not_halt_the_first_for_a_machine_that_was_set_up_wrongl
 }
 
 #[test]
-fn a_failure_counts_after_a_newer_release() {
+fn the_failure_of_a_machine_with_0_1_0_counts_after_a_newer_release() {
     let mut fleet = TestFleet::new(3, 1);
+    fleet.machines.iter_mut().for_each(|(status, _)| status.platform = None);
     fleet.publish(1, PLAN);
     fleet.report(0, 1, InstallOutcome::Installed);
     fleet.report(1, 1, InstallOutcome::Failed);

@@ -245,17 +245,3 @@ fn a_failing_fleet_cannot_fill_the_memory_with_output() {
         MAX_OUTPUTS_PER_MACHINE * MAX_MACHINES_WITH_OUTPUT
     );
 }
-
-#[test]
-fn a_machine_that_0_2_0_has_restricted_gets_no_grant_until_it_is_admitted() {
-    let claims = TicketClaims::new("default".parse().expect("a name"), 0);
-    let node = NodeRecord { claims: Some(claims.clone()), needs_upgrade: true, ..NodeRecord::new(at(0)) };
-    let mut registry = NodeRegistry::default();
-    registry.restore(vec![(peer(1), node)], at(1));
-    assert!(registry.claims().is_empty());
-
-    registry.enrol(&peer(1), claims.clone(), at(2));
-    let mut restarted = NodeRegistry::default();
-    restarted.restore(registry.take_all().0, at(3));
-    assert_eq!(restarted.claims().get(&peer(1)), Some(&claims));
-}

@@ -12,8 +12,10 @@ use updraft_protocol::tuf::RoleName;
 use updraft_protocol::units::duration_text;
 
 use super::{Gate, GateName, InstallCause, OpenedBy, Plan};
-use crate::legacy::REMOVAL_PREFIX;
 use crate::metadata::clock::{ClockState, expiry_advice};
+
+/// The start of a reported reason if the gate holds back a removal. Part of the protocol: a seed recognises it.
+pub(crate) const REMOVAL_PREFIX: &str = "its removal waits: ";
 
 /// The reason why a gate is open or closed. Advice follows a semicolon.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -126,11 +128,7 @@ pub enum RollbackRefusal {
 impl Plan {
     /// The words that precede the reason of a closed gate, if the plan is not about an install.
     pub fn subject(&self) -> &'static str {
-        if self.is_removal() { REMOVAL_PREFIX } else { "" }
-    }
-
-    pub(crate) fn is_removal(&self) -> bool {
-        matches!(self.action, Some((InstallCause::Remove, _)))
+        if matches!(self.action, Some((InstallCause::Remove, _))) { REMOVAL_PREFIX } else { "" }
     }
 }
 

@@ -268,16 +268,3 @@ fn a_new_updraft_must_reach_a_node_only_if_the_old_one_did() {
         assert_eq!(service.shown().0, Some(expected), "{had_neighbour} {has_neighbour}");
     }
 }
-
-#[test]
-fn a_step_of_an_install_does_not_time_out_while_it_waits_for_the_disk() {
-    for step in [Step(BeforeStop, 0), Step(BeforeStart, 1)] {
-        let mut service = SteppedService::new();
-        service.hanging.push(step);
-        assert_eq!(service.install(&release(1)).last(), Some(&step));
-        assert_eq!(service.run(600), []);
-        let response = service.delayed.take().expect("the step was requested");
-        service.subscription.on_response(response, service.now_ms);
-        assert!(service.run(30).ends_with(&[Start(1), Step(AfterHealthy, 1)]));
-    }
-}

@@ -205,7 +205,7 @@ fn a_first_release_that_is_yanked_on_probation_stays_listed_over_restarts() {
     let mut world = World::new(settings());
     world.newest = 1;
     reach(&mut world, InstallState::Probation);
-    world.subscription.leave_current(InstallCause::YankRollback, None);
+    world.subscription.leave_current(InstallCause::YankRollback, None, 0);
     world.carry_out(usize::MAX);
     assert_eq!((running(&world), &world.subscription.installed), (Some(1), &None));
     world.restart();

@@ -93,10 +93,7 @@ impl PolicyEditor<'_> {
             for build in builds {
                 self.changes.push(format!("approved {}, sha256 {}", build.id, build.artifact));
                 if build.critical {
-                    self.warnings.push(format!(
-                        "{} is marked as critical, which has no effect on a channel that needs approval",
-                        build.id
-                    ));
+                    self.warnings.push(crate::legacy::critical_warning(&build.id));
                 }
             }
         }

@@ -1,12 +1,7 @@
-use std::io::Write as _;
-
 use serde_json::json;
-use updraft_api::channels::ChannelsView;
-use updraft_api::messages::{ErrorBody, ErrorCode, ResponseLine};
 use updraft_engine::fleet::rollout_summary::{RolloutSummary, StageCounts};
 use updraft_engine::fleet::tally::InstallTally;
 use updraft_engine::publish::policy::add_offer;
-use updraft_platform::local;
 use updraft_protocol::legacy::ReleasePointer;
 use updraft_protocol::rollout::{ChannelPause, ChannelPolicy};
 use updraft_protocol::time::UtcTime;
@@ -109,21 +104,14 @@ fn the_wait_outlasts_a_restart_of_the_seed() {
         let mut row = channel("100@now", |_| {});
         let counts = StageCounts { machines: 1, succeeded, failed: 0, installing: 0 };
         row.progress.as_mut().expect("set above").offers[0].stages[0].counts = Some(counts);
-        ResponseLine::Result(ChannelsView { schema: Schema, channels: vec![row] })
+        Ok(json!(ChannelsView { schema: Schema, channels: vec![row] }))
     };
-    let gone = || ResponseLine::Error(ErrorBody::new(ErrorCode::NodeUnreachable, "gone"));
+    let gone = || Err(CommandError::new(ExitCode::NodeUnreachable, "gone"));
     let target = parse_spec("app").expect("a product");
     let args = WaitArgs { target, version: VERSION, label: None, percent: 100, timeout_s: 600 };
-    let end = |responses: Vec<ResponseLine<ChannelsView>>| {
-        let directory = tempfile::tempdir().expect("a directory");
-        let seed = local::bind(directory.path()).expect("binds");
-        std::thread::spawn(move || {
-            for response in responses {
-                let (mut stream, _) = seed.accept().expect("a poll");
-                stream.write_all(&response.encode()).expect("written");
-            }
-        });
-        let end = follow(&args, &Client::Local(directory.path().to_owned()), &mut capture::output(false).0);
+    let end = |responses: Vec<_>| {
+        let mut responses = responses.into_iter();
+        let end = follow(&args, &mut |_| responses.next().expect("no further poll"), &mut capture::output(false).0);
         end.unwrap_or_else(|error| error.exit_code())
     };
     assert_eq!(end(vec![response(0), gone(), response(1)]), ExitCode::Ok);

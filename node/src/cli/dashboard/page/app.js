@@ -24,7 +24,7 @@ const TYPING_MS = 150;
 // The node's last responses, or `null` before the first.
 let overview = null;
 let examined = { at: -Infinity };
-let conditions;
+let warnings;
 let timer;
 let newest = 0;
 let place;
@@ -52,10 +52,10 @@ async function refresh() {
       get(`/v1/fleet${link(query)}`), get('/v1/status?explain=true'), get('/v1/channels'), get('/v1/releases'), get('/v1/history?limit=8'), examine()]);
     if (turn !== newest) return;
     overview = { fleet, status, channels, releases, history, findings, may_change, as_of: fleet.as_of };
-    // When the node's conditions change, the findings of `doctor` are outdated.
-    const kinds = JSON.stringify(status.conditions?.map(({ kind }) => kind));
-    if (kinds !== conditions) examined.at = -Infinity;
-    conditions = kinds;
+    // When the node's warnings change, run `doctor` again: it has the advice for them.
+    const news = JSON.stringify([status.second_seed, status.warnings]);
+    if (news !== warnings) examined.at = -Infinity;
+    warnings = news;
     show(document.getElementById('problem'));
     document.body.classList.remove('stale');
     if (isFirst && isPeer(overview)) return refresh();

@@ -27,7 +27,9 @@ const ORDER = Object.keys(HEALTH);
 // Each channel, with the numbers of the machines that follow it.
 function channels(overview) {
   return overview.channels
-    .map((row) => {
+    .map((channel) => {
+      // A node with 0.1.0 reports no progress.
+      const row = { progress: { health: channel.paused ? 'paused' : 'unknown', offers: [] }, ...channel };
       const fleet = overview.fleet.channels.find(({ product, channel }) => product === row.product && channel === row.channel);
       const { gone, ...states } = sum(fleet?.counts ?? [], 'state');
       const machines = Object.values(states).reduce((all, number) => all + number, 0);

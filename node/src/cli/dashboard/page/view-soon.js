@@ -1,4 +1,4 @@
-// The to-do view: the node's conditions, the findings of `doctor`, and the fleet's problems.
+// The to-do view: the findings of `doctor`, and the fleet's problems.
 
 import { hint, prose } from './command.js';
 import { h, icon } from './dom.js';
@@ -10,8 +10,6 @@ import { commands } from './view-rollout.js';
 export const TITLE = 'Tasks';
 
 const LEVELS = { problem: 'Now', warning: 'Soon' };
-// Conditions whose tasks come from the fleet, with buttons.
-const OF_FLEET = ['channel_paused', 'channel_halted'];
 
 // Tasks, the most urgent first: `{ level, text, more }`.
 function tasks(overview) {
@@ -36,13 +34,8 @@ function tasks(overview) {
     machines(number('blocked'), `cannot update ${product} ${channel} until an operator acts`, { product, channel, state: 'blocked' });
   }
   machines(fleet.states.gone ?? 0, 'did not connect for a long time', { state: 'gone' });
-  const conditions = overview.status?.conditions ?? [];
-  for (const { kind, severity, message, hint: todo } of conditions) {
-    if (!OF_FLEET.includes(kind)) add(severity, message, todo && hint(todo));
-  }
-  const shown = [...OF_FLEET, ...conditions.map(({ kind }) => kind)];
-  for (const { kind, level, text, hint: todo } of findings) {
-    if (level !== 'ok' && !shown.includes(kind)) add(level, text, todo && hint(todo));
+  for (const { level, text, hint: todo } of findings.filter(({ level }) => level !== 'ok')) {
+    add(level, text, todo && hint(todo));
   }
   const rank = ({ level }) => (level === 'problem' ? 0 : 1);
   return tasks.sort((a, b) => rank(a) - rank(b));

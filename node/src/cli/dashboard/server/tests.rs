@@ -8,16 +8,7 @@ fn dashboard(may_change: bool) -> (tempfile::TempDir, DashboardState) {
     let directory = tempfile::tempdir().expect("a directory");
     let access = DashboardAuth::new().expect("random numbers");
     let data_dir = directory.path().to_owned();
-    (
-        directory,
-        DashboardState {
-            auth: access,
-            proxy: None,
-            client: Client::Local(data_dir),
-            may_change,
-            cache: Mutex::default(),
-        },
-    )
+    (directory, DashboardState { seed: None, auth: access, proxy: None, data_dir, may_change, cache: Mutex::default() })
 }
 
 fn request(method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> Request {
@@ -138,7 +129,7 @@ async fn behind_a_proxy_a_request_needs_its_host_its_origin_and_one_user() {
     let proxy = SignOnProxy {
         public_url: "https://updates.example.org".parse().expect("a URL"),
         user_header: "X-User".parse().expect("a name"),
-        socket: "proxy.sock".into(),
+        socket: PathBuf::new(),
     };
     let key = key(&dashboard);
     let dashboard = DashboardState { proxy: Some(proxy), ..dashboard };

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use serde_json::Value;
 use updraft_api::client::ApiClient;
-use updraft_api::operations::ApiRequest;
+use updraft_api::messages::ApiRequest;
 use updraft_api::results::PublishView;
 use updraft_tests::noise;
 use updraft_tests::process::{NodeProcess, installing_peer, seed, write};

@@ -43,7 +43,7 @@ fn recorded_messages_are_understood_to_the_last_field() {
 
 /// These messages are sent too seldom to be recorded, or have fields that could be taken for each other.
 #[test]
-fn messages_mean_what_they_meant_in_0_2_0() {
+fn messages_mean_what_they_meant_in_0_1_0() {
     let peer = || PeerId::from_bytes(&[0, 2, 7, 7]).expect("a valid length");
     let hello = Hello {
         agent: "a/1".to_owned(),

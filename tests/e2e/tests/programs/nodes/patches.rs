@@ -4,8 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use updraft_api::operations::ApiRequest;
-use updraft_api::requests::FetchRequest;
+use updraft_api::messages::ApiRequest;
 use updraft_api::results::{FetchView, PublishView};
 use updraft_api::views::StatusView;
 use updraft_config::NodeRole;
@@ -101,7 +100,7 @@ async fn an_update_costs_the_bytes_of_its_patch_and_the_node_is_a_source_of_the_
     let has_met_both = |status: &StatusView| status.connected_peers == 2 && head_version(status) == head;
     until(&newcomer, "both others and the newest head", has_met_both).await;
     cluster.stop_seed().await;
-    let fetch = ApiRequest::Fetch(FetchRequest { product: product(), version: None, platform: None, output: None });
+    let fetch = ApiRequest::Fetch { product: product(), version: None, platform: None, output: None };
     let fetched: FetchView = call(&newcomer, fetch).await.expect("fetched");
     assert_eq!((fetched.sha256, &*fetched.version), (published.sha256, "1.1.0"));
     newcomer.stop();

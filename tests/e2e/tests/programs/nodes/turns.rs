@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::Value;
 use updraft_api::channels::ChannelRequest;
-use updraft_api::operations::ApiRequest;
+use updraft_api::messages::ApiRequest;
 use updraft_api::views::StatusView;
 use updraft_config::{NodeConfig, SubscriptionConfig};
 use updraft_engine::io::{ActivationSettings, HealthPolicy, HealthProbe, PreInstallHook};
@@ -32,7 +32,7 @@ async fn machines_of_a_group_update_one_after_another_once_their_hooks_agree() {
     let free = cluster.scratch().join("free");
     // Each health check logs the name of its machine, so one file shows whether two were on probation at the same time.
     let configure = |config: &mut NodeConfig| {
-        let name = config.startup.data_dir.file_name().expect("a name").display().to_string();
+        let name = config.data_dir.file_name().expect("a name").display().to_string();
         let health = HealthPolicy {
             check: HealthProbe::Command(shell(&format!("echo {name} >> '{}'", checks.display()))),
             interval_ms: 20,
@@ -46,8 +46,7 @@ async fn machines_of_a_group_update_one_after_another_once_their_hooks_agree() {
         let command = shell(&format!("test -e '{}' || exit 75", free.display()));
         let ask = PreInstallHook { command, timeout_ms: 30_000, max_defer_s: 86_400 };
         let settings = ActivationSettings { hook: Some(ask), health: Some(health), ..ActivationSettings::default() };
-        config.startup.subscriptions =
-            vec![SubscriptionConfig { settings, ..subscription(Some(config.startup.data_dir.join("app"))) }];
+        config.subscriptions = vec![SubscriptionConfig { settings, ..subscription(Some(config.data_dir.join("app"))) }];
         config.settings.labels = [("group".parse().expect("a key"), "web".parse().expect("a value"))].into();
     };
     cluster.add_mirrors(MACHINES, configure).await;
@@ -65,7 +64,7 @@ async fn machines_of_a_group_update_one_after_another_once_their_hooks_agree() {
     let turns = Some(vec!["group=web:1".parse().expect("a group")]);
     let change = ChannelChange::Set(ChannelSettings { turns, ..ChannelSettings::default() });
     let request = ChannelRequest { product: product(), channel: Channel::stable(), change, dry_run: false };
-    call::<Value>(cluster.seed(), ApiRequest::ChangeChannel(request)).await.expect("granted");
+    call::<Value>(cluster.seed(), ApiRequest::ChangeChannel(Box::new(request))).await.expect("granted");
 
     publish("1.1.0").await;
     for peer in &cluster.peers {

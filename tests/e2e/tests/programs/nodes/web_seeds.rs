@@ -20,7 +20,7 @@ async fn what_no_peer_brings_comes_from_a_web_seed_and_spreads_from_there() {
     // The web seed is a seed that they do not know. It has other keys, so that artifacts are not encrypted here.
     let web = Cluster::start(0).await;
     let url = format!("http://{}", web.http());
-    cluster.add_mirrors(1, |config| config.startup.web_seeds = vec![url.parse().expect("a URL")]).await;
+    cluster.add_mirrors(1, |config| config.web_seeds = vec![url.parse().expect("a URL")]).await;
     cluster.add_mirrors(1, |_| {}).await;
     let source = cluster.scratch().join("app.bin");
     std::fs::write(&source, noise("app", 12_000_000)).expect("writable");

@@ -1,11 +1,12 @@
-//! The releases from which a seed makes patches.
+//! The releases from which a seed makes patches, and of which kind.
 
 use std::collections::BTreeMap;
 
 use updraft_engine::io::NodeRecord;
-use updraft_engine::publish::patch_bases::patch_bases;
+use updraft_engine::publish::patch_bases::{patch_bases, recompression_support};
 use updraft_protocol::names::Channel;
 use updraft_protocol::node_status::ProductRecord;
+use updraft_protocol::patch::{RECOMPRESSING_SCHEMA, RecompressionSupport};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::release::Release;
 use updraft_simulation::repository::{TestRepository, release};
@@ -18,6 +19,24 @@ pub(crate) fn machine(number: u8, version: &str) -> (PeerId, NodeRecord) {
     let runs = ProductRecord { runs: version.parse().ok(), last: None, ..ProductRecord::default() };
     record.products = [(("app".parse().expect("a name"), Channel::stable()), runs)].into();
     (PeerId::from_bytes(&[number; 8]).expect("in bounds"), record)
+}
+
+#[test]
+fn a_fleet_supports_recompression_once_every_machine_with_the_product_does() {
+    let support = |product: &str, change: fn(&mut NodeRecord)| {
+        let mut updated = machine(1, "1.0.0");
+        let mut other = machine(2, "1.0.0");
+        updated.1.status.patch_schema = Some(RECOMPRESSING_SCHEMA);
+        change(&mut other.1);
+        recompression_support(&product.parse().expect("a name"), &[updated, other].into())
+    };
+    assert_eq!(support("app", |_| ()), RecompressionSupport::Seed);
+    assert_eq!(support("tool", |_| ()), RecompressionSupport::Fleet);
+    assert_eq!(support("app", |node| node.is_missed = true), RecompressionSupport::Fleet);
+    assert_eq!(
+        support("app", |node| node.status.patch_schema = Some(RECOMPRESSING_SCHEMA)),
+        RecompressionSupport::Fleet
+    );
 }
 
 #[test]

@@ -16,9 +16,6 @@ fn node_beside(product: &str, version: &str, platform: &str) -> PatchingNode {
     other.content.sha256 = Digest::of(b"files that nobody approved");
     repository.add_product(&"ads".parse().expect("a name"), start());
     repository.add(&other, start());
-    let (mut same_as_old, _) = release("app", "1.0.1-rc.1", &vec![0; 100_000]);
-    same_as_old.format = ArtifactFormat::TarZst;
-    repository.add(&same_as_old, start());
     let patch = repository.add_patch((&old, &new), &[2; 1_000], Some(3), start());
     PatchingNode::start(&repository, false, &old, new, patch, ActivationSettings::default())
 }
@@ -34,7 +31,6 @@ fn a_patched_tree_is_verified_against_the_release_that_the_planner_chose() {
             panic!("no patch is staged: {:?}", node.steps())
         };
         assert_eq!(step.to, *release);
-        assert!(node.emitted(EventKind::FetchStarted)[0].contains("1.0.0"), "the base has the installed version");
         assert_eq!(release.content.sha256, *node.new.artifact());
     }
 }

@@ -66,11 +66,19 @@ fn an_unassign_spares_machines_that_another_selector_or_channel_assigns() {
 }
 
 #[test]
-fn an_assign_names_the_machines_that_a_compound_selector_matches() {
-    let fleet = [("rome", "site=rome"), ("paris", "site=paris")];
-    let fleet = fleet.map(|(name, labels)| (machine(name, labels, None), Connected));
+fn a_compound_selector_names_the_machines_that_are_too_old_for_it() {
+    let fleet = |runs| {
+        let mut fleet = ["new", "old"].map(|name| (machine(name, "site=rome", runs), Connected));
+        fleet[1].0.status.platform = None;
+        fleet
+    };
     let assign = ChannelChange::Assign { to: selectors(&["all except site=paris"]), instead_of: [].into() };
-    assert_eq!(impact(&view(assigned_to(&[])), &assign, &fleet), [(MachineEffect::Installs, "rome".to_owned())]);
+    let too_old = (MachineEffect::TooOld, "old".to_owned());
+    let missed = impact(&view(assigned_to(&[])), &assign, &fleet(None));
+    assert_eq!(missed, [(MachineEffect::Installs, "new".to_owned()), too_old.clone()]);
+    let unassign = ChannelChange::Unassign { from: selectors(&["all"]) };
+    let lost = impact(&view(assigned_to(&["all", "all except site=paris"])), &unassign, &fleet(Some("1.1.0")));
+    assert_eq!(lost, [too_old]);
 }
 
 /// A channel that offers 1.0.0, which has a build for one platform, and 1.1.0.

@@ -280,12 +280,11 @@ fn a_machine_that_is_gone_can_be_removed_from_the_fleet() {
     let known = |seed: &ReportingMachine| seed.engine.fleet().keys().cloned().collect::<Vec<_>>();
     assert_eq!(known(&seed), [peer(2)]);
     let mut forget = || seed.engine.handle(Input::Operator(OperatorCommand::ForgetNode(peer(2))), seed.now);
-    let written = forget();
+    assert!(!matches!(forget().as_slice(), [Effect::Refused(_)]));
     assert!(matches!(forget().as_slice(), [Effect::Refused(_)]), "it is not known any more");
     assert!(known(&seed).is_empty());
-    let [Effect::Store(StoreEffect::SaveNodes { kept, forgotten }), ..] = written.as_slice() else {
-        panic!("{written:?}")
-    };
+    let written = seed.engine.handle(Input::Stopping, seed.now);
+    let [Effect::Store(StoreEffect::SaveNodes { kept, forgotten })] = written.as_slice() else { panic!("{written:?}") };
     assert!(kept.is_empty() && *forgotten == [peer(2)], "the next start does not know it either");
 }
 

@@ -10,7 +10,7 @@ use updraft_protocol::key::SigningKey;
 use updraft_protocol::manifest::Manifest;
 use updraft_protocol::members::Member;
 use updraft_protocol::meta::MetaFile;
-use updraft_protocol::patch::Patch;
+use updraft_protocol::patch::{Patch, RecompressionSupport};
 use updraft_protocol::peer::PeerId;
 use updraft_protocol::push::PushResponse;
 use updraft_protocol::transfer::ControlMessage;
@@ -268,7 +268,8 @@ fn only_a_publisher_learns_which_releases_the_fleet_runs() {
     let publisher = ask(&seed, &key());
     assert!(matches!(seed.push(1, &publisher.push), PushResponse::Taken { .. }), "it is not verified yet");
     seed.deliver(1, |_| Some(publisher.file.clone()));
-    let PushResponse::Bases { artifacts, .. } = seed.push(1, &publisher.push) else { panic!("no answer") };
+    let PushResponse::Bases { artifacts, recompression } = seed.push(1, &publisher.push) else { panic!("no answer") };
+    assert_eq!(recompression, RecompressionSupport::Seed, "the machine reports no schema");
     let view = seed.engine.catalog().expect("a seed has a set");
     let named = artifacts.iter().filter_map(|artifact| view.releases_with(*artifact).next());
     assert_eq!(named.map(|release| release.id.version.to_string()).collect::<Vec<_>>(), ["1.0.0", "1.1.0"]);

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::path::PathBuf;
 
 use updraft_api::members::RevokeRequest;
-use updraft_api::messages::{ErrorBody, ErrorCode};
+use updraft_api::messages::{ApiResponse, ErrorBody, ErrorCode};
 use updraft_api::results::{ClosedTicket, RevokeView, RevokedMachine};
 use updraft_api::views::Schema;
 use updraft_config::NodeRole;
@@ -123,7 +123,7 @@ fn members_key(keys: &PublisherKeys, trusted: &TrustedMetadata) -> Result<Signin
 
 impl CallHandler {
     /// Revokes what a request names. `file` is that of the key in it, if the client opened it.
-    pub(crate) async fn revoke(&self, request: RevokeRequest, file: Option<File>) -> CallResult<RevokeView> {
+    pub(crate) async fn revoke(&self, request: RevokeRequest, file: Option<File>) -> CallResult {
         if request.machines.is_empty() && request.ticket.is_none() {
             return Err(ErrorBody::new(ErrorCode::Usage, "the request names neither a machine nor a ticket"));
         }
@@ -146,7 +146,7 @@ impl CallHandler {
 }
 
 impl Runtime {
-    async fn target(&mut self, request: &RevokeRequest, key: Option<SigningKey>) -> CallResult<RevokeView> {
+    async fn target(&mut self, request: &RevokeRequest, key: Option<SigningKey>) -> CallResult {
         let known = self.known_machines(&request.machines);
         let RevocationPlan { entries, machines, tickets, mut warnings } =
             RevocationPlan::new(request, &known, self.engine.revoked())?;
@@ -171,7 +171,7 @@ impl Runtime {
             RevokedMachine { peer_id, name }
         };
         let machines = machines.into_iter().map(machine).collect();
-        Ok(RevokeView { schema: Schema, machines, tickets: closed, undone: Vec::new(), warnings })
+        Ok(ApiResponse::Revoke(RevokeView { schema: Schema, machines, tickets: closed, undone: Vec::new(), warnings }))
     }
 
     /// A peer knows who is connected, and only a seed knows names.
@@ -228,7 +228,7 @@ impl Runtime {
 #[cfg(test)]
 mod tests {
     use serde_json::Value;
-    use updraft_api::operations::ApiRequest;
+    use updraft_api::messages::ApiRequest;
     use updraft_config::NodeConfig;
     use updraft_protocol::digest::Digest;
     use updraft_protocol::members::Revocation;

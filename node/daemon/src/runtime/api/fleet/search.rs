@@ -11,7 +11,6 @@ use updraft_api::MAX_REPLY_BYTES;
 use updraft_api::fleet::{
     FleetNode, FleetOrder, FleetProduct, FleetRequest, MAX_LISTED_NODES, MachineState, MachineStatus,
 };
-use updraft_api::permission::CallerScope;
 use updraft_engine::fleet::machine_status::{MachinePresence, machine_status};
 use updraft_engine::io::NodeRecord;
 use updraft_protocol::names::{Channel, Product};
@@ -24,7 +23,6 @@ use super::matches_name;
 
 /// A snapshot of all known machines, for one search.
 pub(super) struct FleetSnapshot<'a> {
-    pub(super) scope: &'a CallerScope,
     pub(super) known: &'a BTreeMap<PeerId, NodeRecord>,
     pub(super) channels: &'a BTreeMap<(Product, Channel), Arc<ChannelPolicy>>,
     pub(super) contact: &'a dyn Fn(&PeerId, &NodeRecord) -> MachinePresence,
@@ -106,8 +104,13 @@ impl<'a> FleetSnapshot<'a> {
         (matching, page.collect())
     }
 
-    fn products(&self, node: &'a NodeRecord, contact: MachinePresence) -> impl Iterator<Item = ProductEntry<'a>> {
-        node.products.iter().filter(|((product, channel), _)| self.scope.covers_channel(product, channel)).map(
+    fn products(
+        &self,
+        node: &'a NodeRecord,
+        contact: MachinePresence,
+        request: &FleetRequest,
+    ) -> impl Iterator<Item = ProductEntry<'a>> {
+        node.products.iter().filter(|((product, channel), _)| request.may_see(product, channel)).map(
             move |(followed, record)| {
                 let policy = self.channels.get(followed).map(AsRef::as_ref);
                 ProductEntry { followed, record, status: machine_status(node, followed, policy, contact, self.now) }
@@ -123,7 +126,7 @@ impl<'a> FleetSnapshot<'a> {
         let mut is_found = false;
         let mut state = None;
         let mut runs = None;
-        for entry in self.products(node, contact) {
+        for entry in self.products(node, contact, filter.request) {
             state = Some(state.map_or(entry.status.state, |worst: MachineState| worst.min(entry.status.state)));
             if filter.matches_entry(node, Some(&entry), None) {
                 let version = entry.record.runs.as_ref();
@@ -131,7 +134,7 @@ impl<'a> FleetSnapshot<'a> {
                 is_found = true;
             }
         }
-        if node.products.is_empty() && !self.scope.is_limited() && !node.role().is_operator() {
+        if node.products.is_empty() && !filter.request.is_scoped() && !node.role().is_operator() {
             state = (contact == MachinePresence::Gone).then_some(MachineState::Gone);
             is_found = filter.matches_entry(node, None, state);
         }
@@ -140,7 +143,8 @@ impl<'a> FleetSnapshot<'a> {
 
     fn view(&self, found: &MachineMatch<'a>, filter: &FleetFilter<'_>) -> FleetNode {
         let MachineMatch { peer, node, contact, state, .. } = *found;
-        let products = self.products(node, contact).filter(|entry| filter.matches_entry(node, Some(entry), None));
+        let products =
+            self.products(node, contact, filter.request).filter(|entry| filter.matches_entry(node, Some(entry), None));
         let product = |ProductEntry { followed: (product, channel), record, status }: ProductEntry<'_>| FleetProduct {
             product: product.clone(),
             channel: channel.clone(),

@@ -44,7 +44,6 @@ fn machines() -> BTreeMap<PeerId, NodeRecord> {
             channel: Channel::stable(),
             gate: gate.to_owned(),
             reason: "it is not its turn".to_owned(),
-            is_removal: Some(false),
             opens_at: Some(at(60)),
         };
         let runs = if number == 9 { Version::new(2, 0, 0) } else { Version::new(1, number.into(), 0) };
@@ -80,7 +79,6 @@ fn search(request: &FleetRequest) -> (u64, Vec<updraft_api::fleet::FleetNode>) {
         })
     };
     let fleet = FleetSnapshot {
-        scope: &updraft_api::permission::CallerScope::Local,
         known: &machines(),
         channels: &[(followed("app"), policy(2)), (followed("tool"), policy(1))].into(),
         contact: &|_, node| if node.last_seen < at(0) { MachinePresence::Gone } else { MachinePresence::Connected },

@@ -1,7 +1,7 @@
 //! `updraft revoke --undo`: takes revocations out of the access list.
 
 use updraft_api::members::RevokeRequest;
-use updraft_api::messages::{ErrorBody, ErrorCode};
+use updraft_api::messages::{ApiResponse, ErrorBody, ErrorCode};
 use updraft_api::results::RevokeView;
 use updraft_api::views::Schema;
 use updraft_engine::Engine;
@@ -69,7 +69,7 @@ fn describe(engine: &Engine, target: &RevocationTarget) -> String {
 }
 
 impl CallHandler {
-    pub(crate) async fn undo_revocations(&self, request: RevokeRequest) -> CallResult<RevokeView> {
+    pub(crate) async fn undo_revocations(&self, request: RevokeRequest) -> CallResult {
         let is_preview = request.unconfirmed && !request.yes;
         let finding = self.event_loop.query(move |runtime| {
             runtime.own_catalog()?;
@@ -92,6 +92,6 @@ impl CallHandler {
             signing.await?;
         }
         let (machines, tickets, warnings) = Default::default();
-        Ok(RevokeView { schema: Schema, machines, tickets, undone, warnings })
+        Ok(ApiResponse::Revoke(RevokeView { schema: Schema, machines, tickets, undone, warnings }))
     }
 }

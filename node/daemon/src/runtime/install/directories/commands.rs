@@ -9,9 +9,9 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use updraft_engine::io::{
     Activation, ActivationSettings, CheckRequest, CheckResult, HookContext, Input, InstallResponse, ReleaseStep,
-    StepFailure,
+    StartMethod, StepFailure,
 };
-use updraft_installer::{InstallDir, Service};
+use updraft_installer::InstallDir;
 use updraft_platform::lock::lock;
 use updraft_platform::tasks::{blocking, spawn};
 
@@ -59,22 +59,17 @@ impl CommandRunner {
         let dir = self.install_dir.clone();
         let root = PathBuf::from(&self.directory);
         *lock(&self.activated_at) = SystemTime::now();
-        let capabilities = activation.capabilities();
-        if capabilities.replaces_node {
-            self.replaced.cancel();
-        }
-        if capabilities.reboots {
-            disk_state::remember_reboot(&storage.state, &root);
+        match activation.starter {
+            StartMethod::Node => self.replaced.cancel(),
+            StartMethod::Reboot(_) => disk_state::remember_reboot(&storage.state, &root),
+            StartMethod::Units(_) | StartMethod::Command(_) => {}
         }
         self.spawn(async move {
-            let (result, output) = Service::new(&root, &activation).start(&context).await;
+            let (result, output) = updraft_installer::activate(&root, &activation, &context).await;
             if is_first && result.is_ok() {
                 accept_changes(dir).await;
             }
-            if result.is_ok()
-                && capabilities.detaches_program
-                && let Some(command) = activation.command().cloned()
-            {
+            if let (Ok(()), StartMethod::Command(command)) = (&result, activation.starter) {
                 blocking(move || disk_state::remember_program(&storage.state, &root, &command)).await;
             }
             InstallResponse::Activated { transaction, result, output }
@@ -124,7 +119,8 @@ impl CommandRunner {
                 timeout(limit, updraft_installer::check_health(&root, &settings, request, &context, started)).await;
             let mut result = ended.unwrap_or_else(|_| CheckResult::failed("the health check did not end"));
             drop(guard);
-            if settings.capabilities().detaches_program
+            let is_command = matches!(settings.starter(), Some(StartMethod::Command(_)));
+            if is_command
                 && let Some(reason) = result.failure.as_mut()
                 && blocking(move || disk_state::has_program_ended(&storage.state, &root, &settings)).await
             {

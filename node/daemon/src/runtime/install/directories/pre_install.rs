@@ -8,10 +8,12 @@ use updraft_platform::tasks::blocking;
 use updraft_protocol::time::UtcTime;
 use updraft_protocol::units::parse_duration;
 use updraft_store::state::StateDb;
-use updraft_store::state::keys::HOOK_REFUSALS;
 
 use super::InstallWorker;
 use crate::runtime::startup::open::wall_clock;
+
+/// Prefix of the database keys that record which release a directory's hook refuses, and since when.
+const KEY_PREFIX: &str = "not-now:";
 
 impl InstallWorker {
     /// Runs the pre-install hook in the background.
@@ -52,8 +54,8 @@ impl InstallWorker {
 /// An empty `refused` records an approval. The start time is kept across restarts and new releases, for machines that
 /// are off at night or are offered a release daily.
 fn refused_since(state: &StateDb, directory: &str, refused: &str, max_delay_s: u32, now: UtcTime) -> UtcTime {
-    let key = HOOK_REFUSALS.key(directory.as_ref());
-    let before = state.fact(&key).ok().flatten();
+    let key = format!("{KEY_PREFIX}{directory}");
+    let before: Option<(String, UtcTime)> = state.fact(&key).ok().flatten();
     let since = match before {
         Some((release, since)) if release == refused => return since.min(now),
         None if refused.is_empty() => return now,
@@ -64,7 +66,7 @@ fn refused_since(state: &StateDb, directory: &str, refused: &str, max_delay_s: u
         }
         _ => now,
     };
-    if let Err(error) = state.put_fact(&key, &(refused.to_owned(), since)) {
+    if let Err(error) = state.put_fact(&key, &(refused, since)) {
         tracing::warn!(%error, "the time since which the pre-install hook refuses could not be saved");
     }
     since

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use updraft_config::{INSTALL_DIR_ENV, SubscriptionConfig};
-use updraft_engine::io::Activation;
-use updraft_installer::{Service, ServiceError};
+use updraft_engine::io::{Activation, StartMethod};
+use updraft_platform::service;
 use updraft_store::state::StateError;
 
 use super::{InstallWorker, InstallWorkers};
@@ -19,21 +19,14 @@ impl InstallWorkers {
 impl InstallWorker {
     /// Stops a product. If that is this very node and it has a launcher, the launcher's own program takes its place.
     pub(super) fn stop(&self, activation: &Activation) -> Result<(), String> {
-        let service = Service::new(Path::new(&self.directory), activation);
-        let is_itself = activation.capabilities().replaces_node && service.started_this_process();
+        let root = Path::new(&self.directory);
+        let is_itself =
+            activation.starter == StartMethod::Node && updraft_installer::started_this_process(root, activation);
         if is_itself && std::env::var_os(INSTALL_DIR_ENV).is_some() {
             self.install_dir.remove_current().map_err(|error| error.to_string())?;
             self.commands.replaced.cancel();
         }
-        self.stop_if_supported(&service)
-    }
-
-    /// Stops a service. One that cannot be stopped blocks nothing: a release stays on disk while a process uses it.
-    fn stop_if_supported(&self, service: &Service) -> Result<(), String> {
-        match self.tasks.block_on(service.stop()) {
-            Ok(()) | Err(ServiceError::Unsupported) => Ok(()),
-            Err(error) => Err(error.to_string()),
-        }
+        self.tasks.block_on(updraft_installer::stop(root, activation))
     }
 
     /// Stops a product and removes its files and database records. Returns the paths of the files that remain.
@@ -45,16 +38,17 @@ impl InstallWorker {
         if let Some(activation) = activation
             && self.install_dir.current().is_some()
         {
-            let service = Service::new(root, activation);
-            if activation.capabilities().replaces_node && service.started_this_process() {
+            if activation.starter == StartMethod::Node && updraft_installer::started_this_process(root, activation) {
                 self.install_dir.remove_current().map_err(text)?;
                 forgotten(state.forget_install(root))?;
                 self.commands.replaced.cancel();
                 return Err("this node makes way for the program that installed it, which removes the rest".to_owned());
             }
-            self.stop_if_supported(&service)?;
-            self.tasks.block_on(service.purge()).map_err(|error| error.to_string())?;
+            self.tasks.block_on(updraft_installer::stop(root, activation))?;
+            self.tasks.block_on(self.install_dir.purge_containers(activation))?;
         }
+        // Only a product with steps has the script.
+        let _ = std::fs::remove_file(root.join(service::STEP_SCRIPT));
         let left = self.install_dir.uninstall().map_err(text)?;
         forgotten(state.forget_install(root).and_then(|()| state.forget_assigned(root)))?;
         Ok(left.into_iter().map(|path| path.display().to_string()).collect())

@@ -166,7 +166,7 @@ async fn no_step_is_taken_before_its_line_and_the_line_is_written_once_it_can_be
 async fn nothing_is_installed_below_the_mount_point_of_a_disk_that_is_not_mounted_yet() {
     let mut fixture = Fixture::new();
     let directory = fixture.directory("app");
-    fixture.storage.state.put_fact(&MOUNT_POINTS.key(Path::new(&directory)), &directory).expect("written");
+    fixture.storage.state.put_fact(&format!("{MOUNT_KEY_PREFIX}{directory}"), &directory).expect("written");
     fixture.step(&directory, switch()).await;
     let InstallResponse::Switched { result: Err(failure), .. } = fixture.response().await else {
         panic!("not refused")
@@ -182,7 +182,8 @@ async fn nothing_is_installed_below_the_mount_point_of_a_disk_that_is_not_mounte
         panic!("nothing is there")
     };
     assert!(!failure.reason.contains("mounted"), "{failure:?}");
-    let known: Option<String> = fixture.storage.state.fact(&MOUNT_POINTS.key(Path::new(&directory))).expect("readable");
+    let known: Option<String> =
+        fixture.storage.state.fact(&format!("{MOUNT_KEY_PREFIX}{directory}")).expect("readable");
     assert!(known.is_some_and(|known| known != directory), "it is there now");
 }
 

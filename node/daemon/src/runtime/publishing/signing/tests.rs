@@ -4,9 +4,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use serde_json::Value;
 use tokio::sync::oneshot;
 use updraft_api::channels::ChannelRequest;
-use updraft_api::messages::PublishRequest;
-use updraft_api::operations::ApiRequest;
-use updraft_api::requests::StatusRequest;
+use updraft_api::messages::{ApiRequest, PublishRequest};
 use updraft_api::{ApiCall, reply};
 use updraft_config::{NodeConfig, NodeRole};
 use updraft_engine::io::Actor;
@@ -30,7 +28,7 @@ async fn a_change_takes_two_syncs_and_the_seed_answers_meanwhile() {
     let file = scratch.path().join("app.bin");
     std::fs::write(&file, "a release").expect("written");
     let release = PublishRequest::new(file, product.clone(), semver::Version::new(1, 0, 0), 1);
-    node.request::<Value>(ApiRequest::Publish(release)).await.expect("published");
+    node.request::<Value>(ApiRequest::Publish(Box::new(release))).await.expect("published");
 
     let places = [data_dir.join("metadata"), data_dir.join("targets")];
     let (begins, begun) = oneshot::channel();
@@ -55,10 +53,10 @@ async fn a_change_takes_two_syncs_and_the_seed_answers_meanwhile() {
         change: ChannelChange::Pause { reason: None },
         dry_run: false,
     };
-    let changing = node.request::<Value>(ApiRequest::ChangeChannel(request));
+    let changing = node.request::<Value>(ApiRequest::ChangeChannel(Box::new(request)));
     let asking = async {
         begun.await.expect("something is saved");
-        let status = node.request::<Value>(ApiRequest::Status(StatusRequest { explain: false })).await;
+        let status = node.request::<Value>(ApiRequest::Status { explain: false }).await;
         goes_on.send(()).expect("the disk waits");
         status.expect("answered")
     };
@@ -84,7 +82,8 @@ async fn a_seed_that_lacks_a_root_signs_nothing() {
         change: ChannelChange::Pause { reason: None },
         dry_run: false,
     };
-    let refused = node.request::<Value>(ApiRequest::ChangeChannel(request)).await.expect_err("root 2 is missing");
+    let refused =
+        node.request::<Value>(ApiRequest::ChangeChannel(Box::new(request))).await.expect_err("root 2 is missing");
     assert!(refused.message.contains("it has root 3"), "{refused:?}");
     node.stop();
     node.stopped().await;

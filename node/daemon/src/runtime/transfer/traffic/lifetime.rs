@@ -12,8 +12,10 @@ use updraft_store::state::StateDb;
 
 use crate::runtime::Runtime;
 use crate::runtime::startup::open::wall_clock;
-use crate::runtime::storage::worker::{DiskJob, TRAFFIC_KEY};
+use crate::runtime::storage::worker::DiskJob;
 
+/// Database key of the lifetime traffic totals.
+const KEY: &str = "traffic";
 /// Interval between two samples of the traffic counters.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval between two saves of the traffic totals. If the node is killed, the traffic since the last save is not
@@ -46,7 +48,7 @@ pub(crate) struct LifetimeTraffic {
 impl LifetimeTraffic {
     /// Loads the traffic totals that earlier runs of the node saved.
     pub(crate) fn restore(state: &StateDb) -> Self {
-        let before = state.fact(&TRAFFIC_KEY).unwrap_or_else(|error| {
+        let before = state.fact(KEY).unwrap_or_else(|error| {
             tracing::warn!(%error, "the traffic totals of earlier runs cannot be read");
             None
         });
@@ -119,7 +121,8 @@ impl Runtime {
     pub(crate) async fn save_traffic(&mut self) {
         self.sample_traffic();
         self.lifetime.next_save = self.started.elapsed() + SAVE_INTERVAL;
-        self.disk_job(DiskJob::Traffic(Box::new(self.lifetime.view.clone()))).await;
+        let view = serde_json::to_value(&self.lifetime.view).expect("plain data");
+        self.disk_job(DiskJob::Fact(KEY, view)).await;
     }
 
     /// Adds the traffic since the last sample.

@@ -32,7 +32,6 @@ fn act(seed: &mut ReportingMachine, n: u8, action: u8, number: u64) {
                 channel: Channel::stable(),
                 gate: ["hold", "rollout", "machine", "downloading"][usize::from(n) % 4].to_owned(),
                 reason: format!("it is {n}"),
-                is_removal: Some(false),
                 opens_at: Some(seed.now.wall.plus_seconds(30)),
             };
             let products = [((closed.product.clone(), Channel::stable()), ProductRecord::default())].into();

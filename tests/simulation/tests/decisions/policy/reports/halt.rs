@@ -108,8 +108,7 @@ fn a_stage_without_a_result_raises_one_alarm_unless_its_machines_wait_for_their_
         let product = app();
         let channel = Channel::stable();
         let gate = gate.to_owned();
-        let closed =
-            vec![ClosedGate { product, channel, gate, reason: String::new(), is_removal: Some(false), opens_at: None }];
+        let closed = vec![ClosedGate { product, channel, gate, reason: String::new(), opens_at: None }];
         seed.connect(2);
         seed.receive(2, NodeStatus { closed, labels: parse_label("ring=lab").into_iter().collect(), ..follows(None) });
         let mut minutes = Vec::new();

@@ -1,4 +1,0 @@
-page:free-disk-space() {
-    fleet
-    run peer
-}

@@ -1,4 +1,0 @@
-page:why-is-a-machine-not-updating() {
-    fleet
-    run peer
-}
