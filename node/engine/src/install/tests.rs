@@ -109,7 +109,7 @@ struct World {
     newest: u64,
     now_ms: u64,
     open: Vec<Open>,
-    /// Starts whose answers are late.
+    /// Starts and checks whose answers are late.
     late: Vec<Open>,
     /// The journal cannot be written.
     is_full: bool,

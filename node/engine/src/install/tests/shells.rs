@@ -11,17 +11,14 @@ impl World {
         self.deliver(open, answer, most);
     }
 
-    /// The answer to a command is late, or lost.
+    /// The answer to a command is late.
     pub(super) fn delay(&mut self, index: usize) {
         let is_command =
             |(at, open): (usize, &Open)| matches!(open, Open::Activate(..) | Open::Check(..)).then_some(at);
         let commands: Vec<usize> = self.open.iter().enumerate().filter_map(is_command).collect();
         if !commands.is_empty() {
             let at = commands[index % commands.len()];
-            let open = self.open.remove(at);
-            if matches!(open, Open::Activate(..)) {
-                self.late.push(open);
-            }
+            self.late.push(self.open.remove(at));
         }
     }
 
