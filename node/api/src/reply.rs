@@ -1,6 +1,6 @@
 //! The queue for the response to one client. The runtime never waits for a slow client.
 //!
-//! The queue is bounded: new progress replaces older progress, events beyond [`MAX_QUEUED_EVENTS`] are dropped and
+//! The queue is bounded: new progress replaces older progress, events beyond `MAX_QUEUED_EVENTS` are dropped and
 //! counted, and there is one result.
 
 use std::collections::VecDeque;

@@ -1,5 +1,5 @@
 //! Archive entries and their validation. Packing, inspection and unpacking all pass every entry through
-//! [`EntryValidator::validate`], so that publishing refuses whatever installing would refuse.
+//! `EntryValidator::validate`, so that publishing refuses whatever installing would refuse.
 //!
 //! The rules:
 //! - A path is relative. Its components are 1 to 255 bytes, never `.` or `..`; at most 128 of them,

@@ -2,7 +2,7 @@
 //!
 //! | path | response |
 //! |---|---|
-//! | `/update` | 200 and an offer, 204, 400 or 404: see [`update`] |
+//! | `/update` | 200 and an offer, 204, 400 or 404: see `update` |
 //! | `/metadata/FILE` | signed metadata: `timestamp.json`, `3.root.json`, `7.releases-editor.json` |
 //! | `/targets/PATH` | targets under their consistent-snapshot names, `.../<sha256>.name` |
 //! | `/sealed/PATH` | targets for web servers: artifacts are encrypted |
@@ -11,7 +11,7 @@
 //! | `/feeds/KIND/...` | the offer of `/update`, in the formats of other update clients: see [`feeds`] |
 //! | `/PRODUCT/controller/v1/...` | hawkBit's device API: see [`feeds::hawkbit`] |
 //! | `/sites/PRODUCT[:CHANNEL]/PATH` | the files of an installed release, if its subscription has `serve` |
-//! | `/v2/PRODUCT/...` | an OCI registry, if the installed release is an OCI image layout: see [`registry`] |
+//! | `/v2/PRODUCT/...` | an OCI registry, if the installed release is an OCI image layout: see `registry` |
 //! | `/healthz` | 200, or 503 with reasons |
 //! | `/metrics` | `OpenMetrics` text, unless it has an address of its own |
 //! | `/token/TOKEN/...` | any of these, with a token: see `access` |
@@ -21,7 +21,7 @@
 //!
 //! Architecture invariant: this shell knows a [`ServedRepository`] and nothing of the swarm, the store or the
 //! publisher. It only reads, and forwards the reports of devices. A client can cause only a limited amount of work for
-//! a limited time: at [`MAX_CONNECTIONS`], the idlest connection of the busiest network is evicted for a newer one;
+//! a limited time: at `MAX_CONNECTIONS`, the idlest connection of the busiest network is evicted for a newer one;
 //! headers have a timeout, and bodies have one buffer and a stall timeout. Releases are subject to the node's upload
 //! limit; signed metadata is not.
 

@@ -108,7 +108,7 @@ impl ComposeSource {
     ///
     /// # Errors
     ///
-    /// Fails if Compose cannot read the file, or as [`Self::from_model`].
+    /// Fails if Compose cannot read the file, or as `Self::from_model`.
     pub fn read(file: &Path) -> Result<Self, BundleError> {
         let text = bounded::read_text(file, MAX_JSON_BYTES).map_err(BundleError::io(file))?;
         // Compose would merge the other files in, with paths and variables that are relative to those.

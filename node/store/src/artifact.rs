@@ -211,7 +211,7 @@ impl ArtifactHandle {
     /// KiB hash units); only the artifact's last leaf may be shorter.
     ///
     /// Memory holds the leaf digests until the piece is whole: a few KiB for each of at most
-    /// [`MAX_OPEN_PIECES`](super::pieces::MAX_OPEN_PIECES) unfinished pieces. The call waits while another thread
+    /// `MAX_OPEN_PIECES` unfinished pieces. The call waits while another thread
     /// writes some of the same leaves.
     ///
     /// Returns the block's outcome, and the peers now proven to have sent corrupt data. Checkpoints wait for the disk,

@@ -2,7 +2,7 @@
 //!
 //! The lists name what passes, because Compose gets new keys every year. Compose fills in `${VARIABLES}` after this
 //! check, so no value that a rule depends on may contain one. A key that passes does not make its value harmless: see
-//! [`grammar`].
+//! `grammar`.
 
 use std::collections::BTreeSet;
 use std::fmt;

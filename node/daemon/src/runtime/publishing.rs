@@ -1,4 +1,4 @@
-//! Changes of the signed metadata: releases, channels and keys. Every change goes through [`signing`].
+//! Changes of the signed metadata: releases, channels and keys. Every change goes through `signing`.
 
 pub mod ceremony;
 pub(super) mod channel;

@@ -39,6 +39,10 @@ pub struct ReloadSignal(Signal);
 
 impl ReloadSignal {
     /// Installs the signal handler. Must be called inside a runtime.
+    ///
+    /// # Errors
+    ///
+    /// If the handler cannot be installed.
     pub fn listen() -> io::Result<Self> {
         Ok(Self(signal(SignalKind::hangup())?))
     }

@@ -49,6 +49,10 @@ pub struct ReloadSignal;
 impl ReloadSignal {
     /// Starts listening for reload requests, and connects to the pipe of the launcher, which also carries its stop
     /// requests.
+    ///
+    /// # Errors
+    ///
+    /// If the handler cannot be installed.
     pub fn listen() -> io::Result<Self> {
         // The launcher of 0.1.0, which no self-update replaces, has no pipe and signals this event. Any user can take
         // its name, so the node runs without it too.

@@ -10,6 +10,7 @@ pub fn has_colors() -> bool {
 }
 
 /// Standard input, with the echo disabled until this value is dropped.
+#[derive(Debug)]
 pub struct HiddenInput {
     _silent: windows::ConsoleEchoGuard,
 }

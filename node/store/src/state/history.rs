@@ -12,7 +12,7 @@ use super::{StateDb, StateError, from_json, to_json};
 pub(crate) const MAX_HISTORY_ROWS: u32 = 10_000;
 
 impl StateDb {
-    /// Appends an event to the history, and drops the oldest entries beyond [`MAX_HISTORY_ROWS`].
+    /// Appends an event to the history, and drops the oldest entries beyond `MAX_HISTORY_ROWS`.
     ///
     /// # Errors
     ///

@@ -1,6 +1,6 @@
 //! Requests of the local API from operators on other machines, over their session with the seed.
 //!
-//! The seed looks the operator's ticket up in its register at each request. A request that [`authorize`] does not name
+//! The seed looks the operator's ticket up in its register at each request. A request that `authorize` does not name
 //! is refused, so a new route is closed by default.
 
 use std::collections::BTreeMap;
