@@ -47,7 +47,7 @@ def publish(directory):
 
 def settings(server, token, tenant, certificate):
     """The settings in the guide for devices, with the names that are others here."""
-    guide = pathlib.Path(__file__).parents[2] / "docs/how-to/update-devices.md"
+    guide = pathlib.Path(__file__).resolve().parents[2] / "docs/how-to/update-devices.md"
     text = guide.read_text().split("# /etc/swupdate.cfg\n")[1].split("```")[0]
     names = {"http://127.0.0.1:8888": server, "gateway": tenant, "/etc/swupdate/certificate.pem": certificate}
     for there, here in names.items():

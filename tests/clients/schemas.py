@@ -14,7 +14,7 @@ import tomllib
 from jsonschema import Draft7Validator, Draft202012Validator
 from openapi_spec_validator import validate
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).resolve().parents[2]
 API = json.loads((ROOT / "docs/schemas/openapi.json").read_text())
 SETTINGS = Draft7Validator(json.loads((ROOT / "docs/schemas/updraft.schema.json").read_text()))
 JSON = "application/json"

@@ -135,7 +135,7 @@ fn python_tuf_downloads_from_a_peer() {
     let releases = http::get(&address, "/update", &[]).json();
     let target = releases["releases"][0]["target"].as_str().expect("a release is offered").to_owned();
     let mut command = Command::new("python3");
-    command.env("PYTHONPATH", clients_dir.join("python")).arg(Path::new(SCRIPTS).join("../targets/tuf_client.py"));
+    command.env("PYTHONPATH", clients_dir.join("python")).arg(Path::new(SCRIPTS).join("tuf_client.py"));
     command.arg(format!("http://{address}")).arg(path("root.json")).arg(path("tuf")).arg(&target);
     let answer = run_to_end(&mut command, "python-tuf").succeeded().json();
     assert_eq!(answer["targets"][&target]["sha256"], releases["releases"][0]["sha256"]);
