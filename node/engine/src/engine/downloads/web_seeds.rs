@@ -202,7 +202,7 @@ impl Engine {
     pub(crate) fn on_web_seed_response(&mut self, id: &PeerId, file: &MetaFile, response: &MetaResult, now: Now) {
         let Some(seed) = self.web_seeds.get(id) else { return };
         match response {
-            // The same head again does not bring back the file that caused the backoff.
+            // A head response does not reset the backoff. `end_web_seed_backoff` does, if the head is newer.
             Ok(MetaResponse::File(_)) if *file == MetaFile::Head && !seed.is_available(now.mono_ms) => {}
             // Only verification shows whether a needed head is usable.
             Ok(MetaResponse::File(_)) if *file == MetaFile::Head && self.catalog.needed_files().contains(file) => {}
