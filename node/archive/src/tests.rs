@@ -15,11 +15,26 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
+use updraft_installer::InstallDir;
 use updraft_protocol::digest::Digest;
 use updraft_protocol::release::{ArtifactFormat, Release};
 
 use super::*;
 use crate::test_util::*;
+
+/// The installer's error for `release`. Asserts that staging and releases are left empty.
+fn install_refusal(release: &Release, artifact: &Path) -> String {
+    let scratch = temporary();
+    let root = scratch.path().join("app");
+    let staged = InstallDir::new(&root).stage("1", release, artifact, "1.0.0-0", &mut || true);
+    let refused = staged.expect_err("refused by the installer").to_string();
+    for directory in ["staging", "releases"] {
+        let left: Vec<_> = fs::read_dir(root.join(directory)).expect("readable").collect();
+        assert!(left.is_empty(), "{directory} holds {left:?}");
+    }
+    assert_eq!(fs::read_dir(scratch.path()).expect("readable").count(), 1, "something got out");
+    refused
+}
 
 /// Publishing and installing both refuse `artifact`, in the same words, and nothing got out.
 fn refusal(format: ArtifactFormat, artifact: &[u8]) -> String {
@@ -28,6 +43,7 @@ fn refusal(format: ArtifactFormat, artifact: &[u8]) -> String {
     let installed = fixture.unpack(format, &anything(artifact)).expect_err("refused at install").to_string();
     assert_eq!(published, installed, "publish and install disagree");
     fixture.assert_contained();
+    assert_eq!(published, install_refusal(&signed(format, artifact), &fixture.artifact()));
     published
 }
 

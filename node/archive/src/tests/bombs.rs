@@ -17,6 +17,7 @@ fn a_bomb_is_unpacked_no_further_than_declared() {
     assert!(fs::metadata(bench.staging().join("bomb")).expect("the partial file").len() <= DECLARED_BYTES);
     let mut release = signed(ArtifactFormat::TarZst, &artifact);
     release.content.length = DECLARED_BYTES;
+    assert_eq!(install_refusal(&release, &bench.artifact()), error.to_string());
 }
 
 #[test]

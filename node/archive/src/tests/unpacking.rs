@@ -80,3 +80,14 @@ fn a_directory_or_device_is_no_artifact() {
         assert!(matches!(error, ArchiveError::NotAFile(_) | ArchiveError::Io { .. }), "{error}");
     }
 }
+
+#[test]
+fn a_refused_artifact_leaves_nothing_behind() {
+    let (bytes, _) = packed(&nasty_tree());
+    for artifact in [&bytes[..], &bytes[..bytes.len() / 2], b"no archive"] {
+        let fixture = UnpackFixture::new(artifact);
+        let release = signed(ArtifactFormat::TarZst, artifact);
+        let unpacked = fixture.unpack(ArtifactFormat::TarZst, &release).expect_err("other content was signed");
+        assert_eq!(install_refusal(&release, &fixture.artifact()), unpacked.to_string());
+    }
+}

@@ -71,28 +71,3 @@ fn wrong_bytes_of_a_file_that_is_changed_meanwhile_are_no_bad_release() {
     let failure = stage_while(&artifact, &release, &scratch.path().join("app"), garbage).into_failure();
     assert_eq!(failure.cause, FailureCause::Environment, "{}", failure.reason);
 }
-
-/// The installer's error for `release`. Asserts that staging and releases are left empty.
-fn install_refusal(release: &Release, artifact: &Path) -> String {
-    let scratch = temporary();
-    let root = scratch.path().join("app");
-    let staged = InstallDir::new(&root).stage("1", release, artifact, "1.0.0-0", &mut || true);
-    let refused = staged.expect_err("refused by the installer").to_string();
-    for directory in ["staging", "releases"] {
-        let left: Vec<_> = fs::read_dir(root.join(directory)).expect("readable").collect();
-        assert!(left.is_empty(), "{directory} holds {left:?}");
-    }
-    assert_eq!(fs::read_dir(scratch.path()).expect("readable").count(), 1, "something got out");
-    refused
-}
-
-#[test]
-fn a_refused_artifact_leaves_nothing_behind() {
-    let (bytes, _) = packed(&nasty_tree());
-    for artifact in [&bytes[..], &bytes[..bytes.len() / 2], b"no archive"] {
-        let fixture = UnpackFixture::new(artifact);
-        let release = signed(ArtifactFormat::TarZst, artifact);
-        let unpacked = fixture.unpack(ArtifactFormat::TarZst, &release).expect_err("other content was signed");
-        assert_eq!(install_refusal(&release, &fixture.artifact()), unpacked.to_string());
-    }
-}
